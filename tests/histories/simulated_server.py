@@ -163,6 +163,7 @@ class Server:
             RestartController(store, *state).turn,
             JobController(*state).turn,
             *(loops[name] for name in ("moves of volumes", "copies of volumes", "standbys", "restores of data")),
+            loops["missing data"],
             *(loops[name] for name in ("ends of previews", "seeds of previews")),
             *(loops[f"{name} of databases"] for name in ("logins", "records")),
             *(loops[name] for name in ("continuous backups", "proofs of moments") if style.is_continuous),

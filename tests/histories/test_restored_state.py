@@ -4,17 +4,18 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
+import msgspec
 import pytest
 
 from histories.rules import WORKERS
 from histories.simulated import SimulatedWorld
 from histories.simulated_server import DATA
 from histories.virtual_time import VirtualLoop
-from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.state.adapt_state import mark_survivors
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.model.storage.former_data import MAY_BE_NEWER, former_id
 from zlayer.model.storage.lineage_core import Lineage, Writer
+from zlayer.model.storage.missing_data_core import waiting_scale
 from zlayer.model.storage.volumes import FormerView
 from zlayer.store import CLUSTER
 
@@ -65,7 +66,8 @@ class Recovery(SimulatedWorld):
         writes = await mark_survivors(tables)
         if is_stopped:
             scale = waiting_scale((await tables.scale.get("shop", "db")).value, self._clock.now())
-            writes.append(tables.scale.op_put(("shop", "db"), scale))
+            as_before = msgspec.structs.replace(scale, has_marks=False)  # the leader converts this wait of 0.5.0
+            writes.append(tables.scale.op_put(("shop", "db"), as_before))
         await self._store.txn((), writes)
         await self._restart()
 

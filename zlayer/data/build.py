@@ -14,6 +14,7 @@ from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.recoveries import Recoveries
+from zlayer.data.backups.recovery_plans import RecoveryPlans
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.backups.target_checks import TargetChecks
@@ -100,6 +101,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     moments: Moments | None = None  # the same
     listings: TargetListings | None = None  # the same
     recoveries: Recoveries | None = None  # the same
+    recovery_plans: RecoveryPlans | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -126,6 +128,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "moves of volumes": moves.turn,
             "backups": self.state_backups.turn,
             "restores of data": self.restores.watch,
+            "missing data": self.restores.missing.watch,
             "upgrades of data": self.upgrades.watch,
             "newer images": updates.turn,
         }
@@ -190,12 +193,13 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
     continuous = ContinuousBackups(tables, cache, backups, clock, nodes)
     copies = MomentCopies(restores, backups, continuous)
     moments, listings = MomentRestores(copies, parts.images), TargetListings(tables, cache, backups, clock, nodes)
+    later_backups = LaterBackups(tables, cache, backups, parts.clock, parts.later_backups_mark)
     return Data(
         volumes=volumes,
         moves=moves,
         standbys=standbys,
         backups=backups,
-        later_backups=LaterBackups(tables, cache, backups, parts.clock, parts.later_backups_mark),
+        later_backups=later_backups,
         restores=restores,
         schedule=DataSchedule(tables, cache, backups, restores, clock),
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
@@ -209,6 +213,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         continuous=continuous,
         listings=listings,
         recoveries=Recoveries(copies, moments, listings),
+        recovery_plans=RecoveryPlans(tables, cache, backups, later_backups, continuous, restores.missing),
         moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
         folder_losses=FolderLosses(tables, cache, parts.images),
         sqlite=SqliteLosses(tables, cache, nodes),

@@ -127,6 +127,7 @@ class ScaleRecord(msgspec.Struct, frozen=True, kw_only=True):
     memory: MemoryMark | None = None  # set by the autoscaler when memory is a target
     wakes_to: int = 0  # with `by` demand and 0 replicas: the service is asleep, and a request restores this count
     stopped: int = 0  # with `by` operator and 0 replicas: the count before, which `zlayer start` restores
+    has_marks: bool = False  # of a wait for data: `VolumeRecord.missing` shows what it lacks. Not so before 0.6.0
 
 
 class PauseRecord(msgspec.Struct, frozen=True, kw_only=True):

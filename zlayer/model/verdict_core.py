@@ -7,7 +7,7 @@ functions.
 from collections.abc import Iterator, Sequence
 
 from zlayer.model.api import DeploymentDetails, ReplicaView, ServiceDetails, Verdict
-from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.missing_data_core import advise_restore, waits_for_data
 
 _GOOD = Verdict(state="good")
 
@@ -34,12 +34,12 @@ def _rank(verdict: Verdict) -> tuple[int, bool]:
 
 def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
     place, revision = f"{service.deployment}/{service.name}", f"{service.deployment} revision {service.revision}"
-    if service.scale is not None and service.scale.reason == WITHOUT_DATA:
+    if service.scale is not None and waits_for_data(service.scale):
         yield Verdict(
             state="failed",
             summary=f"{revision} is deployed, but {service.name} stays stopped",
-            cause=f"it was {WITHOUT_DATA}",
-            fix=f"zlayer restore --all; to start it without a restore: zlayer start {place}",
+            cause=f"it was {service.scale.reason}",
+            fix=advise_restore(place),
         )
     if service.status == "failed":
         yield Verdict(state="failed", summary=f"{revision} failed", cause=service.message, fix=f"zlayer why {place}")

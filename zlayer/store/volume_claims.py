@@ -18,7 +18,6 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.errors import ConflictError, StoreError
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.former_data import OTHER_BRANCH
 from zlayer.model.storage.operations_core import VolumeFacts, VolumeOperation, operation_on
 from zlayer.model.storage.volumes import CLAIM_S, ClaimRecord, VolumeKey, volume_name
 from zlayer.store.cache import WatchCache
@@ -87,7 +86,7 @@ def _index_records(cache: WatchCache, tables: Tables) -> Mapping[VolumeKey, Volu
         for one in upgrade.value.exchanges:
             found[one.volume] = msgspec.structs.replace(found[one.volume], upgrade=upgrade.value, upgraded_on=one.node)
     for former in (stored.value for stored in cache.snapshot(tables.volume_formers).values()):
-        if former.pending and former.why == OTHER_BRANCH:
+        if former.is_foreign_folder:
             found[former.volume] = msgspec.structs.replace(found[former.volume], is_foreign=True)
     return dict(found)
 

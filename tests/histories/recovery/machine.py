@@ -32,7 +32,7 @@ from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.snapshots_core import backup_tags
 
 PGDATA = "/var/lib/postgresql/data"
-HOST_FOLDER = "/nonexistent/zlayer-history"  # a restore of the state looks for it on the real disk
+HOST_FOLDER = "/nonexistent/zlayer-history"
 WRITERS = ("app", "worker")
 # The parts of an app besides its database, each with the key of its data
 FILES = {
@@ -177,7 +177,7 @@ class Machine(Node):
                 if kind == "RestoreVolume":
                     self.open(work.volume).fill_from(saved)
             case "FindFillable":
-                answer = [key for key in work.volumes if work.overwrites or not self._has_files(key)]
+                answer = [key for key in work.volumes if work.overwrites or not self.has_files(key)]
             case "StageFolder":
                 await self.data.open_repository(work.repository)
                 self.folders[work.volume, "staged"] = await self._read(work.repository, work.part.snapshot, "data")
@@ -214,7 +214,7 @@ class Machine(Node):
                 return []
         return [answer]
 
-    def _has_files(self, key: tuple[str, ...]) -> bool:
+    def has_files(self, key: tuple[str, ...]) -> bool:
         return bool(self.folders.get((key, ""), Folder()).system_id)
 
     def _list_data(self, volumes: Sequence[tuple[str, ...]]) -> Iterator[DataFolder]:

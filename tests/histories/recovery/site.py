@@ -16,7 +16,7 @@ import pytest
 
 from histories.memory_store import MemoryStore, Records
 from histories.recovery.buckets import Buckets, Process
-from histories.recovery.machine import Database, DumpSave, Machine
+from histories.recovery.machine import FILES, Database, DumpSave, Machine
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
 from histories.simulated_server import SERVER, Server
@@ -36,7 +36,7 @@ from zlayer.link import Nodes
 from zlayer.model.cluster import ClusterIdentity
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.node import NodeRecord
-from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.host_folders import is_host_folder, saved_folders
 from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import CLUSTER, Put, Tables, WatchCache
 
@@ -44,7 +44,7 @@ CONFIG = Config()
 _LOOPS = {
     "checks of backup targets",
     *("backups", "backups of data", "copies of backups", "continuous backups", "later backups of data"),
-    *("restores of data", "upgrades of data", "moves of volumes", "standbys", "generations of volumes"),
+    *("restores of data", "missing data", "upgrades of data", "moves of volumes", "standbys", "generations of volumes"),
 }
 
 
@@ -146,7 +146,10 @@ class Site(SimulatedWorld):
         shutil.rmtree(paths.volumes, ignore_errors=True)
         for volume in (key for key, purpose in self.machine.folders if not (purpose or is_host_folder(key))):
             paths.volumes.joinpath(*volume, "PG_VERSION").mkdir(parents=True)
-        with tempfile.TemporaryDirectory(dir=paths.run) as folder:
+        is_empty = not self.machine.has_files(FILES["uploads"])
+        with tempfile.TemporaryDirectory(dir=paths.run) as folder, pytest.MonkeyPatch.context() as patch:
+            patch.setattr("zlayer.data.state.adapt_state._is_empty", lambda _: is_empty)  # these read the real disk
+            patch.setattr("zlayer.data.state.adapt_state._lacks_folders", lambda one: is_empty and saved_folders(one))
             file, target = (
                 (source, None) if isinstance(source, Path) else await fetch_branch(source, {}, key, Path(folder), at)
             )

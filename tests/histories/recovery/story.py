@@ -229,9 +229,7 @@ class Story:
     async def rename(self) -> None:
         """Rename the service at any moment of the loops' turns, while they still follow another edit."""
         await asyncio.sleep(random.Random(asyncio.get_running_loop().time()).uniform(0.0, 5.0))
-        edited = shop(
-            self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous, app=self.app
-        )
+        edited = shop(self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous, app=self.app)
         await self.site.control.admission.admit(edited)
         await asyncio.sleep(0.01)  # virtual time: the gap between the two deploys
         await self.deploy("main" if self.service == "db" else "db", self._image)

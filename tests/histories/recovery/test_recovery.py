@@ -74,7 +74,9 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 
 
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
-    monkeypatch.setattr("zlayer.data.backups.shared_volumes.choose_offers", lambda _: {})
+    monkeypatch.setattr(
+        "zlayer.data.backups.shared_volumes.SharedVolumes.fill", lambda *_, **__: asyncio.sleep(0, set())
+    )
     assert "has other files" in simulate(UPLOADS)[0]
 
 

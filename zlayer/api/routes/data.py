@@ -33,6 +33,7 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.data_summary import DataSummary
 from zlayer.model.storage.moments_core import ChangeMarks, ChangesRequest
+from zlayer.model.storage.recovery_plans import RecoveryPlan
 
 FILE = "application/octet-stream"
 LAST_MOMENT = 1e11  # Unix seconds; a larger number has milliseconds
@@ -150,6 +151,23 @@ async def remove_data_backups(
 
 
 @post(
+    "/api/v1/recovery-plan",
+    status_code=200,
+    tags=["Backups"],
+    responses=problems(400, 409),
+    opt={"role": "operator", "scope": "own"},
+)
+async def plan_recovery(deps: Deps, request: Caller) -> RecoveryPlan:
+    """Plan `zlayer restore --all`: the source of each volume whose data is missing, and the order of the services.
+
+    The targets are read, and the volumes are checked for files. No data is changed.
+    """
+    if deps.data.recovery_plans is None:
+        raise NotServedError("this process plans no recoveries")
+    return await deps.data.recovery_plans.plan(visible_to(request))
+
+
+@post(
     "/api/v1/deployments/{name:str}/services/{service:str}/restore/prepare",
     status_code=204,
     tags=["Backups"],
@@ -234,7 +252,7 @@ async def restore_data(
 
     With `at`, a PostgreSQL with a continuous backup gets its commits up to that moment; if no target has it, 404 names
     the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup;
-    replicas whose own volumes have files keep them.
+    volumes that have files keep them.
     """
     _check_moment(data.at, data.backup or data.source)
     if not data.is_beside and (record := deps.admission.find_record(deployment.lower())) is not None:
@@ -383,6 +401,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     find_changes,
     create_data_backup,
     remove_data_backups,
+    plan_recovery,
     prepare_restore,
     refresh_data_backups,
     verify_data_backup,

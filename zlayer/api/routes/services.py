@@ -40,6 +40,7 @@ from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.jobs import has_runs
 from zlayer.model.past_logs import MAX_SEARCH_CHARS
 from zlayer.model.plan import ServiceVariables
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.node.runtime import ExecResult
 from zlayer.spec import describe_variables
 
@@ -78,10 +79,15 @@ class ServiceRoutes(Controller):
         deps: Deps,
         request: Caller,
     ) -> ServiceDetails:
-        """Set the number of replicas. For a service with a fixed scale, this lasts until the next deploy."""
+        """Set the number of replicas. For a service with a fixed scale, this lasts until the next deploy.
+
+        409 for more than 0 while a volume of the service lacks its data.
+        """
         revision = if_match(request)
         if data.replicas == 0:
             await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {})
+        elif waits_for_data(deps.deployments.service(deployment, service).scale):
+            await deps.data.restores.missing.update(deployment)  # its files may have been copied by hand
         await deps.admission.scale(deployment, service, data.replicas, data.reason, if_revision=revision)
         details = deps.deployments.service(deployment, service)
         fields = {"service": service, "replicas": data.replicas, "revision": details.revision}
@@ -90,13 +96,25 @@ class ServiceRoutes(Controller):
 
     @post("/{service:str}/start", status_code=200, responses=problems(400, 404, 409))
     async def start_service(
-        self, deployment: FromPath[str], service: FromPath[str], deps: Deps, request: Caller
+        self,
+        deployment: FromPath[str],
+        service: FromPath[str],
+        deps: Deps,
+        request: Caller,
+        accepts_losses: FromQuery[bool] = False,
     ) -> ServiceDetails:
-        """Start a stopped service with its former number of replicas. A service that has replicas is not changed."""
+        """Start a stopped service with its former number of replicas. A service that has replicas is not changed.
+
+        Data that the service's volumes lack is given up, and named in `warnings`. If a backup or a copy has that data,
+        the answer is 409 `loss-not-confirmed`, unless `accepts_losses` is set.
+        """
+        warnings: tuple[str, ...] = ()
+        if (plans := deps.data.recovery_plans) is not None:
+            warnings = await plans.check_start(deployment, service, accepts_losses=accepts_losses)
         await deps.admission.start(deployment, service)
         details = deps.deployments.service(deployment, service)
         log_write(request, "start", details.deployment, service=service, replicas=details.desired_replicas)
-        return details
+        return msgspec.structs.replace(details, warnings=warnings)
 
     @post("/{service:str}/restart", status_code=200, responses=problems(400, 404, 409, 412))
     async def restart_service(

@@ -179,11 +179,13 @@ async def release_volume(data: JSONBody[VolumeRelease], deps: Deps, request: Cal
     """Let a volume's next replica start on any node, with a new empty volume.
 
     For a node that does not come back, or data that was moved by hand. The old data stays on its node. 409 while a
-    replica uses the volume.
+    replica uses the volume. `warnings` names the backup that has the data.
     """
     released = await deps.data.volumes.release(data.name)
     log_write(request, "release-volume", "", volume=released.name)
-    return released
+    plans = deps.data.recovery_plans
+    backup = plans.name_backup(tuple(released.name.split("/"))) if plans is not None else ""
+    return msgspec.structs.replace(released, warnings=(f"volume {released.name}: {backup}",) if backup else ())
 
 
 def volume_key(deployment: str, volume: str, replica: int, *, may_be_of_image: bool = False) -> VolumeKey:

@@ -1,5 +1,6 @@
 """`zlayer stop` and `zlayer start DEPLOYMENT[/SERVICE]`: stops all replicas, and starts as many again."""
 
+import sys
 import time
 from collections.abc import Sequence
 from graphlib import TopologicalSorter
@@ -8,13 +9,16 @@ import click
 
 from zlayer.cli.app.scale import request_scale
 from zlayer.cli.app.wait import wait_for_service
+from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.families import see_also
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION, SERVICE, TextType
-from zlayer.client.api_client import deployment_path, service_path
+from zlayer.client.api_client import ApiError, deployment_path, service_path
 from zlayer.client.target import Target
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, LossNotConfirmedError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
+
+TARGETS_S = 600.0  # before a start without data, the server searches the targets for backups
 
 
 @click.command(epilog=see_also("stop"))
@@ -43,8 +47,12 @@ def stop(service: str, part: str | None, wait: bool, timeout: float) -> None:
 @click.argument("service", type=DEPLOYMENT_OR_SERVICE)
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until they are ready.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Exit 124 when not there by then.")
-def start(service: Target, wait: bool, timeout: float) -> None:
+@click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Start without data that a backup has.")
+def start(service: Target, wait: bool, timeout: float, yes: bool) -> None:
     """Start stopped services again, with as many replicas as before `zlayer stop`. Running services stay as they are.
+
+    If a volume's data is missing, as on a new server, this gives the data up: the service starts with an empty volume.
+    You are asked if a backup or a copy has the data, which `zlayer restore --all` would bring back.
 
     \b
     Examples:
@@ -53,8 +61,22 @@ def start(service: Target, wait: bool, timeout: float) -> None:
     """
     services = [service] if service.service else _running_services(service.deployment)
     for target in services:
-        connect().send("POST", service_path(target.deployment, target.service, "/start"), {}, ServiceDetails)
+        for warning in _request_start(target, yes=yes).warnings:
+            click.echo(f"warning: {warning}", err=True)
     _report(services, "runs" if wait else "starts", timeout if wait else None)
+
+
+def _request_start(target: Target, *, yes: bool) -> ServiceDetails:
+    """Start a service. If it would lack data that can be restored, ask first; without a terminal, raise ApiError."""
+    path = service_path(target.deployment, target.service, "/start")
+    if not yes:
+        try:
+            return connect().send("POST", path, {}, ServiceDetails, timeout_s=TARGETS_S)
+        except ApiError as exc:
+            if not (exc.problem_type.endswith(LossNotConfirmedError.code) and sys.stdin.isatty()):
+                raise
+            confirm(f"{exc.what}.\nTo restore it: {exc.fix.partition(';')[0]}\nStart without that data?", yes=False)
+    return connect().send("POST", f"{path}?accepts_losses=true", {}, ServiceDetails, timeout_s=TARGETS_S)
 
 
 def _running_services(deployment: str) -> list[Target]:

@@ -38,7 +38,6 @@ from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     NOT_TESTED,
-    WITHOUT_DATA,
     BackupRequest,
     DataBackup,
     DataRestored,
@@ -50,6 +49,7 @@ from zlayer.model.storage.data import (
     TableRequest,
     TableRestored,
 )
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.moments_core import find_covering, is_newer
 from zlayer.model.storage.volumes import VolumeView
 
@@ -309,7 +309,7 @@ def _is_waiting(client: ApiClient, name: str) -> bool:
 def find_waiting(client: ApiClient, deployment: str) -> list[str]:
     """Return the services that a restore of the cluster's state has left without their data."""
     services = client.get(deployment_path(deployment, "/status"), DeploymentProgress).services
-    return [service.name for service in services if service.scale is not None and service.scale.reason == WITHOUT_DATA]
+    return [service.name for service in services if waits_for_data(service.scale)]
 
 
 def print_emptied(restored: DataRestored) -> None:

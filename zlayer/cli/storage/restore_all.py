@@ -3,10 +3,8 @@
 import contextlib
 import itertools
 import time
-from collections.abc import Container, Iterable, Iterator
-from graphlib import TopologicalSorter
+from collections.abc import Sequence
 from http import HTTPStatus
-from urllib.parse import quote
 
 import click
 
@@ -14,113 +12,116 @@ from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
 from zlayer.cli.status.standbys import read_standbys
 from zlayer.cli.storage.data_backup import find_waiting, print_emptied, print_later_releases
+from zlayer.cli.storage.older_recovery_plan import SILENT_STATES, plan_for_older_server
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
-from zlayer.config import SpecLimits
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
-from zlayer.model.deployment import Service
-from zlayer.model.previews import PREVIEW
-from zlayer.model.storage.data import NOT_RUNNING_YET, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import NOT_RUNNING_YET, PRESENT_FILES, DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
-from zlayer.model.storage.host_folders import saved_volume_names
+from zlayer.model.storage.missing_data_core import waits_for_data
+from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import NODE_REMOVED, UNCONFIRMED, VolumeView
-from zlayer.model.storage.written_data import find_database
 from zlayer.model.verdict_core import judge_service
-from zlayer.spec import parse
 
 TAKEOVER_S = 120.0  # time for a standby to take over
 CONFIRMED_S = 15.0  # time for the leader to notice that a node was confirmed
 CONFIRM = "zlayer node confirm"
-SILENT_STATES = ("unknown", "lost", "gone")
+STANDBY_DATA = "the data of its standby"
 
 
 def restore_all(client: ApiClient) -> bool:
-    """Restore the newest backup or moment of each service that waits for its data. Return whether all are ready."""
-    previews = {listed.name for listed in client.deployments() if listed.environment == PREVIEW}
-    inherited, refused = _prepare_lost(client, previews)
-    waiting = {}
-    for listed in client.deployments():
-        try:
-            names = [name for name in find_waiting(client, listed.name) if f"{listed.name}/{name}" not in refused]
-        except ApiError as exc:
-            if exc.status != HTTPStatus.NOT_FOUND:
-                raise
-            continue  # removed meanwhile, such as the standby of a removed node
-        if names and listed.name not in previews:
-            waiting[listed.name] = names
-        elif names:
-            fix = f"zlayer down {listed.name}, and then: zlayer ship --preview"
-            click.echo(f"{listed.name} is a preview, and has no backups. To make it again: {fix}", err=True)
-    known = {f"{deployment}/{name}" for deployment, names in waiting.items() for name in names}
-    failed = len(refused)
-    if not (waiting or inherited or failed):
+    """Print the server's plan, and follow it. Return whether all its services are ready."""
+    plan = _read_plan(client)
+    steps = [step for step in plan.steps if step.action != "skip"]
+    _print_plan(plan)
+    if not steps:
         click.echo("no service waits for its data")
-    started = {
-        f"{deployment}/{name}": data
-        for deployment, names in waiting.items()
-        for name, data in _restore_deployment(client, deployment, names)
-    }
-    failed += len(known) - len(started)
-    started |= {name: "the data of its standby" for name in inherited if name not in known}
-    started_at = time.monotonic()
+    started: dict[str, str] = {}  # by service: a description of its data
+    failed: list[RecoveryStep] = []
+    for number, step in enumerate(steps, start=1):
+        name = f"{step.deployment}/{step.service}"
+        try:
+            started[name] = _do_step(client, step, f"{number} of {len(steps)}", failed)
+        except (ApiError, ConflictError) as exc:
+            failed.append(step)
+            click.echo(f"{name}: {exc}", err=True)
+    are_ready, started_at = not failed, time.monotonic()
     for name, data in started.items():  # only now: a service may need one that was restored after it
         if problem := _wait_until_ready(client, name, started_at):
-            failed += 1
+            are_ready = False
             click.echo(
                 f"{name} has {data}\n  but is not ready: {printable(problem)}\n  try: zlayer why {name}", err=True
             )
         else:
             click.echo(f"{name} runs with {data}")
     _print_other_data(client)
-    return not failed
+    return are_ready
 
 
-def _prepare_lost(client: ApiClient, previews: Container[str]) -> tuple[list[str], list[str]]:
-    """Let the services of removed nodes' volumes wait for their data. Return those whose standby has taken over,
-    and those that cannot be restored now; print why."""
-    silent = {node.name for node in client.nodes() if node.state in SILENT_STATES}
-    copies = {one.runs_as for one in read_standbys(client)}
-    volumes = {
-        name: view
-        for view in client.get("/api/v1/volumes", list[VolumeView])
-        if view.problem == NODE_REMOVED or view.node in silent
-        for name in view.services
-        if name not in copies and name.partition("/")[0] not in previews
-    }
-    inherited, refused = [], []
-    for name, view in sorted(volumes.items()):
-        try:
-            if view.node in silent:
-                raise ConflictError(
-                    f"it is not restored: its volume is on {view.node}, which does not report, but may still serve",
-                    fix=f"start the machine, and type there if it asks for that: {CONFIRM}; if it is lost "
-                    f"for good: zlayer node rm {view.node} --force. Then repeat this",
-                )
-            if _await_takeover(client, name, view.name, silent):
-                inherited.append(name)
-            else:
-                deployment, _, service = name.partition("/")
-                client.raw("POST", service_path(deployment, service, "/restore/prepare"), body={})
-        except (ApiError, ConflictError) as exc:
-            refused.append(name)
-            if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:  # the server has an earlier release
-                fix = f"zlayer volume release {view.name}, and when the service runs: zlayer restore {name}"
-                click.echo(f"{name} is not restored: the node of its volume was removed. Type: {fix}", err=True)
-            else:
-                click.echo(f"{name}: {exc}", err=True)
-    return inherited, refused
+def _read_plan(client: ApiClient) -> RecoveryPlan:
+    try:
+        return read_response(client.raw("POST", "/api/v1/recovery-plan", body={}, timeout_s=None), RecoveryPlan)
+    except ApiError as exc:
+        if exc.status != HTTPStatus.NOT_FOUND:
+            raise
+        return plan_for_older_server(client)
 
 
-def _await_takeover(client: ApiClient, name: str, volume: str, silent: Container[str]) -> bool:
+def _print_plan(plan: RecoveryPlan) -> None:
+    for warning in plan.warnings:
+        click.echo(f"warning: {warning}", err=True)
+    for preview in dict.fromkeys(step.deployment for step in plan.steps if step.action == "skip"):
+        fix = f"zlayer down {preview}, and then: zlayer ship --preview"
+        click.echo(f"{preview} is a preview, and has no backups. To make it again: {fix}", err=True)
+    for volume in dict.fromkeys(volume for step in plan.steps for volume in step.volumes):
+        source = f"from {volume.origin}" if volume.origin else "has no backup or copy"
+        click.echo(printable(f"plan: {volume.name} {source}"), err=True)
+
+
+def _do_step(client: ApiClient, step: RecoveryStep, progress: str, failed: Sequence[RecoveryStep]) -> str:
+    """Give a service its data, and return a description of that data. `failed`: earlier steps. Raises ApiError,
+    ConflictError."""
+    deployment, service = step.deployment, step.service
+    if step.action == "refuse":
+        raise ConflictError(f"it is not restored: {step.problem}", fix=step.fix)
+    if step.lost_volume and _await_takeover(client, step):
+        return STANDBY_DATA
+    if step.lost_volume:
+        _prepare_restore(client, step)
+    if step.has_standby and _await_standby(client, deployment, service):
+        return STANDBY_DATA
+    if service not in find_waiting(client, deployment):  # a restore would replace what it has got since the plan
+        return "the data that it has got meanwhile"
+    if step.action == "start" and all(earlier.deployment != deployment for earlier in failed):
+        client.raw("POST", service_path(deployment, service, "/start"), body={})
+        return "the restored volumes of other services"
+    click.echo(f"restoring {deployment}/{service} ({progress})", err=True)
+    return _restore_service(client, deployment, service)
+
+
+def _prepare_restore(client: ApiClient, step: RecoveryStep) -> None:
+    """Let the server choose a node for the volumes of a removed one. Raises ApiError, ConflictError."""
+    try:
+        client.raw("POST", service_path(step.deployment, step.service, "/restore/prepare"), body={})
+    except ApiError as exc:
+        if exc.status != HTTPStatus.NOT_FOUND or exc.is_unknown_name:
+            raise
+        raise ConflictError(  # the server has a release before 0.5.0
+            "it is not restored: the node of its volume was removed",
+            fix=f"zlayer volume release {step.lost_volume}, and when the service runs: "
+            f"zlayer restore {step.deployment}/{step.service}",
+        ) from exc
+
+
+def _await_takeover(client: ApiClient, step: RecoveryStep) -> bool:
     """Wait while a standby may replace a volume of a removed node, and return whether it has."""
-    deadline = time.monotonic() + TAKEOVER_S
+    name, deadline = f"{step.deployment}/{step.service}", time.monotonic() + TAKEOVER_S
+    silent = {node.name for node in client.nodes() if node.state in SILENT_STATES}
     while standby := next((one for one in read_standbys(client) if one.service == name and not one.volumes), None):
-        if any(
-            one.name == volume and one.problem != NODE_REMOVED
-            for one in client.get("/api/v1/volumes", list[VolumeView])
-        ):
+        views = client.get("/api/v1/volumes", list[VolumeView])
+        if any(one.name == step.lost_volume and one.problem != NODE_REMOVED and not one.missing for one in views):
             return True
         if standby.state in ("waiting", "building") or standby.node in silent or time.monotonic() > deadline:
             break
@@ -161,49 +162,8 @@ def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
     return False
 
 
-def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) -> Iterator[tuple[str, str]]:
-    """Restore these services, each after its dependencies. Yield those that were started, each with a description of
-    its data; print why the others were not."""
-    searched = client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", timeout_s=None)
-    if read_response(searched, dict[str, int]).get("unread"):
-        click.echo(f"warning: a target may have newer backups of {deployment}: it cannot be read", err=True)
-    text = client.raw("GET", deployment_path(deployment, "/spec")).decode()
-    spec = parse(text, source=deployment, limits=SpecLimits()).deployment  # None: the node is newer than this client
-    services = spec.services if spec is not None else {}
-    needs = {name: [one.service for one in service.depends] for name, service in services.items()}
-    order = {name: at for at, name in enumerate(TopologicalSorter(needs).static_order())}
-    readers = [name for name in names if name in services and not saved_volume_names(services[name])]
-    restored_volumes: set[str] = set()
-    first = [name for name, service in services.items() if _is_shared_database(service, services.values())]
-    for name in sorted(names, key=lambda name: (name not in first, name in readers, order.get(name, 0))):
-        try:
-            if name in readers and _read_volumes(services[name]) <= restored_volumes:
-                client.raw("POST", service_path(deployment, name, "/start"), body={})
-                yield name, "the restored volumes of other services"
-            elif name in services and services[name].standby and _await_standby(client, deployment, name):
-                yield name, "the data of its standby"
-                restored_volumes |= saved_volume_names(services[name])
-            else:
-                yield name, _restore_service(client, deployment, name)
-                restored_volumes |= saved_volume_names(services[name]) if name in services else set()
-        except (ApiError, ConflictError) as exc:
-            click.echo(f"{deployment}/{name}: {exc}", err=True)
-
-
-def _is_shared_database(service: Service, services: Iterable[Service]) -> bool:
-    """Return whether other services mount a volume that must come from this service's backup."""
-    others = {volume.name or volume.host for other in services if other is not service for volume in other.volumes}
-    written = {volume.name or volume.host for volume in service.volumes if not volume.read_only} - {None}
-    return find_database(service) is not None and bool(written & others)
-
-
-def _read_volumes(service: Service) -> set[str]:
-    return {volume.name for volume in service.volumes if volume.name is not None}
-
-
 def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
     """Restore the newest backup, and return a description of its data. Raises ApiError."""
-    click.echo(f"restoring {deployment}/{name}", err=True)
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
     try:
         restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
@@ -211,6 +171,10 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
         if NOT_RUNNING_YET not in str(exc):
             raise
         return "the data of its backup"  # it may need a service that is restored later
+    if restored.found == PRESENT_FILES:
+        advice = f"to replace them by a backup: zlayer restore {deployment}/{name}"
+        click.echo(f"warning: {deployment}/{name} was not restored, because its volumes have files; {advice}", err=True)
+        return PRESENT_FILES
     print_later_releases(restored)
     print_emptied(restored)
     if restored.unchanged_folders:
@@ -239,6 +203,8 @@ def _wait_until_ready(client: ApiClient, name: str, since: float) -> str:
 
 def _why_not_ready(service: ServiceDetails) -> str:
     """Return why the service does not serve with all its replicas; empty if it does."""
+    if waits_for_data(service.scale):
+        return "one of its volumes still lacks its data"
     if service.status != "ready" and not 0 < service.desired_replicas <= service.replicas:
         return service.message or f"{service.replicas} of {service.desired_replicas} replicas are ready"
     verdict = service.verdict or judge_service(service)

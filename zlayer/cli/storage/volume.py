@@ -190,7 +190,8 @@ def restore(name: str, file: str, replace: bool, node: str | None, size_text: st
 def release(name: str, yes: bool) -> None:
     """Release volume NAME from its node: the next replica may start on any node, with a new and empty volume.
 
-    Use it when the node is lost for good. Refused while a replica uses the volume. Data on the node is not deleted.
+    Use it when the node is lost for good, and you do not need the data: `zlayer restore --all` brings that back.
+    Refused while a replica uses the volume. Data on the node is not deleted.
 
     \b
     Example:
@@ -202,6 +203,8 @@ def release(name: str, yes: bool) -> None:
     confirm(f"Let replicas start without the data of volume {name}?", yes=yes)
     released = connect().send("POST", f"{PATH}/release", VolumeRelease(name=name), VolumeView)
     click.echo(f"{released.name} is released from its node")
+    for warning in released.warnings:
+        click.echo(f"warning: {warning}", err=True)
 
 
 @volume.command()

@@ -31,6 +31,7 @@ from zlayer.control.admission.caller_limits_core import (
 from zlayer.control.admission.generated_secrets import Generate
 from zlayer.control.admission.http_port_core import share_http_port
 from zlayer.control.admission.losses_core import find_spec_losses
+from zlayer.control.admission.missing_data import missing_data_warnings
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
@@ -218,6 +219,7 @@ class Admission:
             *container_range_warnings(asked, settings.address_range),
             *auth_service_warnings(asked, others),
             *(() if is_limited else shared_host_warnings(asked, others, stored.config)),
+            *missing_data_warnings(stored.cache, stored.tables, asked),
             *own_port_warnings(asked, stored.config),
             *extra_host_warnings(asked, others),
             *unmounted_database_warnings(stored, asked),
@@ -368,7 +370,8 @@ class Admission:
         )
 
     async def start(self, deployment: str, service: str) -> ScaleRecord:
-        """Start a stopped service with the number of replicas that it had. Raises what `scale` raises."""
+        """Start a stopped service with the number of replicas that it had. Data that its volumes lack is given
+        up. Raises what `scale` raises."""
         return await self._change(
             f"deployment {deployment}", lambda stored: operator_actions.start_service(stored, deployment, service)
         )

@@ -24,9 +24,10 @@ from zlayer.model.jobs import has_runs
 from zlayer.model.network import UNTRUSTED_ADDRESS
 from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
 from zlayer.model.security.sign_in import normalize_users
-from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import with_named_folders
+from zlayer.model.storage.missing_data_core import select_waiting, waiting_scale, waits_for_data
 from zlayer.model.storage.stored_passwords import plan_unset_passwords
+from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import WrittenRecord, plan_unset_logins
 from zlayer.model.workload import fingerprint
 from zlayer.spec import AUTO_UPGRADE, claims_of, conflict_fix, find_conflicts, find_mixed_headers
@@ -44,6 +45,7 @@ class ExistingRecords(msgspec.Struct, frozen=True, kw_only=True):
     written: Mapping[str, WrittenRecord | None] = {}  # by existing volume of this deployment; None: not known
     with_replicas: Collection[str] = ()  # `Deployment.key` of each deployment that needs replicas
     nodes: int = 0  # how many the cluster has; 0: not known
+    missing: Collection[VolumeKey] = ()  # this deployment's volumes whose data is missing
 
 
 class AdmissionPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,6 +117,9 @@ def plan_admission(
         name: _plan_scale(service, existing.scales.get(name), now, replaced.get(name), spec.name)
         for name, service in spec.services.items()
     }
+    for service in select_waiting(spec, existing.missing):  # also a new or renamed service
+        if not waits_for_data(scales[service.name]):
+            scales[service.name] = waiting_scale(scales[service.name], now)
     before, wanted = (sum(scale.wanted for scale in group.values()) for group in (existing.scales, scales))
     check_addresses(spec.name, before, wanted, existing.free_addresses)
     if wanted and existing.nodes and rolled_back_from is None:
@@ -355,7 +360,7 @@ def _plan_scale(
     number stays if both specs declare the same `scale`.
     """
     has_data = any(volume.name for volume in with_named_folders(service).volumes)
-    if current is not None and current.reason == WITHOUT_DATA and has_data:
+    if current is not None and waits_for_data(current) and has_data:
         # The service would start with empty volumes, and `zlayer restore --all` would no longer find it
         return msgspec.structs.replace(current, stopped=_count_at_start(service, current))
     if current is not None and replaced is not None and replaced.scale == service.scale:

@@ -6,13 +6,14 @@ import msgspec
 
 from zlayer.control.admission.admission_core import check_addresses, check_scale
 from zlayer.control.admission.deleted_core import MAX_DELETED, record_deletion
+from zlayer.control.admission.missing_data import START, MissingWrites, list_missing
 from zlayer.control.admission.revisions import check_edition
 from zlayer.control.admission.senders import with_sources
 from zlayer.control.changes import Change, StoredState, check_not_deleting, require_service
 from zlayer.control.scaling.autoscale_core import has_targets
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.allocation import AllocationView, Desired
-from zlayer.model.deployment import PerNodeScale
+from zlayer.model.deployment import PerNodeScale, Service
 from zlayer.model.edge.cache import PurgeRecord, PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
@@ -20,11 +21,15 @@ from zlayer.model.jobs import has_runs
 from zlayer.model.name_lists import first_names
 from zlayer.model.node import OutageRecord
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, decided
-from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.missing_data_core import (
+    advise_restore,
+    describe_mount,
+    is_unconverted,
+    select_mounted,
+    waits_for_data,
+)
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.store import Operation, Record, absent, check_unclaimed, replica_views, service_key, unchanged, views_of
-
-START = "zlayer start"  # the reason that a started service records
 
 
 def scale_service(
@@ -55,6 +60,8 @@ def scale_service(
             fix="ask for 0 or 1",
         )
     current = stored.find(tables.scale, *service_key(deployment, service))
+    if replicas and reason != START:
+        _check_has_data(stored, record.value, declared, current.value)
     is_same = current.value is not None and current.value.wanted == replicas
     if current.value is not None and is_same and (replicas == 0 or not has_targets(declared.scale)):
         return Change(answer=current.value)
@@ -77,15 +84,40 @@ def scale_service(
     )
 
 
+def _check_has_data(stored: StoredState, record: DeploymentRecord, service: Service, scale: ScaleRecord | None) -> None:
+    """Raise ConflictError if the service's replicas would start without their data."""
+    marks, name = list_missing(stored.cache, stored.tables, record.spec.key), f"{record.spec.name}/{service.name}"
+    causes = [f"{describe_mount(key)} lacks its data: {marks[key].cause}" for key in select_mounted(service, marks)]
+    if causes or is_unconverted(scale):
+        why = causes[0] if causes else "it waits for the data of its volumes"
+        raise ConflictError(f"{name} is not scaled", why=why, fix=advise_restore(name))
+
+
 def start_service(stored: StoredState, deployment: str, service: str) -> Change[ScaleRecord]:
     """Start a stopped service with the number of replicas that it had, else with the initial number of its spec. A
-    service with replicas stays as it is. Raises what `scale_service` raises."""
+    service with replicas keeps their number. Data that its volumes lack is given up. Raises as `scale_service`."""
     record = stored.deployment(deployment).value
     declared = require_service(record, service)
+    started, events = _start_replicas(stored, deployment, declared), []
+    given_up = MissingWrites(stored.cache, stored.tables, deployment, stored.now)
+    for key in select_mounted(declared, list_missing(stored.cache, stored.tables, deployment)):
+        given_up.unmark(key)
+        event = _event(record, service, "volume", f"starts without the data of {describe_mount(key)}", stored.now)
+        events.append(msgspec.structs.replace(event, level="warning"))
+    return Change(
+        answer=started.answer,
+        guards=[*started.guards, *given_up.guards],
+        writes=[*started.writes, *given_up.writes],
+        decisions=[*started.decisions, *events],
+    )
+
+
+def _start_replicas(stored: StoredState, deployment: str, declared: Service) -> Change[ScaleRecord]:
+    service = declared.name
     current = stored.find(stored.tables.scale, *service_key(deployment, service)).value
     if current is not None and current.wanted > 0:
         return Change(answer=current)
-    if current is not None and current.reason == WITHOUT_DATA and has_runs(declared):
+    if waits_for_data(current) and has_runs(declared):
         free = ScaleRecord(wanted=declared.initial_replicas, by="operator", reason=START, at=stored.now)
         return Change(answer=free, writes=(stored.tables.scale.op_put(service_key(deployment, service), free),))
     wanted = (current.stopped or current.wakes_to if current is not None else 0) or declared.initial_replicas or 1
@@ -307,12 +339,6 @@ def _change_rollouts(
         writes=[tables.rollouts.op_put(rollout.key, changed) for rollout, changed in changes],
         decisions=[_event(record.value, rollout.key[1], kind, text, stored.now) for rollout, _ in changes],
     )
-
-
-def waiting_scale(former: ScaleRecord | None, now: float) -> ScaleRecord:
-    """Scale a service to 0 like `zlayer stop`, so that `zlayer start` restores its number of replicas."""
-    count = (former.wanted or former.stopped) if former is not None else 0
-    return ScaleRecord(wanted=0, by="operator", reason=WITHOUT_DATA, at=now, stopped=count)
 
 
 def drain_node(stored: StoredState, node: NodeId, *, drained: bool, is_forced: bool = False) -> Change[None]:

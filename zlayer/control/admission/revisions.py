@@ -21,6 +21,7 @@ from zlayer.control.admission.caller_limits_core import UNLIMITED, CallerLimits,
 from zlayer.control.admission.deleted_core import find_kept_spec
 from zlayer.control.admission.edits_core import find_note
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
+from zlayer.control.admission.missing_data import list_missing
 from zlayer.control.admission.previews_core import check_preview
 from zlayer.control.admission.senders import (
     Submission,
@@ -463,6 +464,7 @@ def _read_existing(stored: StoredState, key: str) -> ExistingRecords:
         free_addresses=stored.free_addresses(key),
         with_replicas={scale.key[0] for scale in cache.snapshot(tables.scale).values() if scale.value.wanted},
         nodes=len(cache.snapshot(tables.nodes)),
+        missing=list_missing(cache, tables, key),
         written={
             volume[1]: find_written(tables, cache, volume)
             for volume, one in cache.snapshot(tables.volumes).items()

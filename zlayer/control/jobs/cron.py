@@ -17,7 +17,7 @@ from zlayer.control.jobs.jobs_core import new_run
 from zlayer.model.deployment import Service
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.records import Decision, DeploymentRecord
-from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.store import Compare, Operation, Record, Tables, WatchCache, service_key
 
 
@@ -66,7 +66,7 @@ class CronController:
         scales = (
             self._cache.find(self._tables.scale, deployed.spec.key, name).value for name in deployed.spec.services
         )
-        return any(scale is not None and scale.reason == WITHOUT_DATA for scale in scales)
+        return any(map(waits_for_data, scales))
 
     async def _apply_check(
         self, record: Record[DeploymentRecord], service: Service, job: Record[JobRecord], check: ScheduleCheck

@@ -9,7 +9,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.control.admission.operator_actions import waiting_scale
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.control.changes import Change, ChangeWriter, StoredState
 from zlayer.control.nodes.cluster_nodes_core import (
     ObservedNode,
@@ -27,13 +27,12 @@ from zlayer.model.cluster_api import ClusterView, Dependent, NodeDetails, NodeSu
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import Decision
-from zlayer.model.storage.host_folders import saved_folders
+from zlayer.model.storage.missing_data_core import list_folder_keys
 from zlayer.model.storage.standbys import TAKING_OVER
-from zlayer.model.storage.volumes import bound_volumes, volume_name
+from zlayer.model.storage.volumes import NODE_REMOVED, VolumeKey, bound_volumes, volume_name
 from zlayer.store import (
     CLUSTER,
     LEADER,
-    Operation,
     Tables,
     WatchCache,
     allocation_spec,
@@ -128,24 +127,29 @@ def _remove_node(stored: StoredState, name: str, *, is_forced: bool) -> Change[N
     check_removable(node, is_forced=is_forced)
     joins = stored.find(tables.joins, CLUSTER)
     why = f"{record.name}: removed from the cluster{', though it did not report' if node.stats is None else ''}"
+    marks = list(_mark_lost_folders(stored, node))
     return Change(
         answer=record,
-        guards=[tables.joins.compare(joins), tables.nodes.compare(stored.find(tables.nodes, record.id))],
+        guards=[
+            tables.joins.compare(joins),
+            tables.nodes.compare(stored.find(tables.nodes, record.id)),
+            *(guard for one in marks for guard in one.guards),
+        ],
         writes=[
             tables.joins.op_put(CLUSTER, JoinsRecord(last=record.id)),
             tables.nodes.op_delete(record.id),
             tables.node_keys.op_delete(record.id),
             tables.server_keys.op_delete(record.id),
             tables.stats.op_delete(record.id),
-            *_await_folders(stored, node),
+            *(write for one in marks for write in one.writes),
         ],
         decisions=[Decision(at=stored.now, kind="node-removed", deployment="", message=why, level="warning")],
     )
 
 
-def _await_folders(stored: StoredState, node: ObservedNode) -> Iterator[Operation]:
-    """Keep services stopped whose bind mounts were lost together with the cluster. No record ties them to the node, so
-    they would start elsewhere with empty folders."""
+def _mark_lost_folders(stored: StoredState, node: ObservedNode) -> Iterator[MissingWrites]:
+    """Mark the bind mounts that were lost together with the cluster, by deployment. No record ties them to the node,
+    so their services would start elsewhere with empty folders."""
     cache, tables = stored.cache, stored.tables
     lineage = stored.find(tables.lineage, CLUSTER).value
     if (
@@ -154,13 +158,20 @@ def _await_folders(stored: StoredState, node: ObservedNode) -> Iterator[Operatio
         or not cache.snapshot(tables.data_targets)
     ):
         return
+    lost: dict[str, set[VolumeKey]] = {}
     for key, one in {
         service_key(view.allocation.deployment, view.allocation.service): view for view in node.replicas
     }.items():
         spec, views = allocation_spec(cache, tables, one.allocation), replica_views(cache, tables).get(key, ())
         nodes = {view.allocation.node for view in views if view.allocation.desired != "stopped"}
-        if spec is not None and saved_folders(spec) and nodes - {None} == {node.record.id}:
-            yield tables.scale.op_put(key, waiting_scale(stored.find(tables.scale, *key).value, stored.now))
+        if spec is not None and nodes - {None} == {node.record.id}:
+            lost.setdefault(key[0], set()).update(list_folder_keys(spec, key[0], stored.find(tables.scale, *key).value))
+    for deployment, folders in lost.items():
+        marks = MissingWrites(cache, tables, deployment, stored.now)
+        for folder in sorted(folders):
+            marks.mark(folder, NODE_REMOVED)
+        marks.stop_users(folders)
+        yield marks
 
 
 def _all_nodes(stored: StoredState) -> list[NodeRecord]:

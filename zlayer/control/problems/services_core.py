@@ -14,7 +14,7 @@ from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
-from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
 KILLS = 3
@@ -89,9 +89,9 @@ def _judge_service(
     is_paused = bool(pause)
     is_expected = is_paused or (is_changing and not is_crashing and not node and now < changed_at + CHANGE_S)
     count = f"{service.replicas} of {service.desired_replicas}"
-    if service.scale is not None and service.scale.reason == WITHOUT_DATA:
+    if waits_for_data(service.scale):
         summary = f"{name} stays stopped until its data is restored"
-        yield error(kind="service", summary=summary, command="zlayer restore --all")
+        yield error(kind="service", summary=summary, command=RESTORE_ALL)
     elif is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails
         has_waited = is_changing and not is_crashing and not node and now < changed_at + 2 * CHANGE_S
         has_waited &= changed_at > deployment.updated_at or not _is_rolled_out(status, deployment, service.name)

@@ -28,6 +28,7 @@ from zlayer.model.ids import AllocationId
 from zlayer.model.jobs import has_runs
 from zlayer.model.problems import ProblemView
 from zlayer.model.records import DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord
+from zlayer.model.storage.missing_data_core import advise_restore, waits_for_data
 from zlayer.model.why import WhyFact, WhyState, WhyView
 from zlayer.spec import Claim
 
@@ -68,7 +69,7 @@ def explain_service(evidence: Evidence, service: str) -> WhyView:
     details = describe_service(evidence.observed, service, evidence.context.now, evidence.context.config)
     facts = [*_declaration_facts(record, service, evidence), *_scale_facts(evidence, service)]
     view = None
-    if _worst_fact(facts).state != "off":
+    if _worst_fact(facts).state != "off" and not waits_for_data(details.scale):
         views = _shown_views(evidence, service)
         if views:
             view = _furthest_from_serving(evidence, views)
@@ -91,6 +92,8 @@ def _explain_job(evidence: Evidence, service: str, name: str) -> WhyView:
     facts, runs = [*_declaration_facts(observed.record, service, evidence)], observed.runs.get(service, ())
     if not observed.record.deleting:
         spec = observed.record.spec.services[service]
+        if (scale := observed.scales.get(service)) is not None and waits_for_data(scale):
+            facts.append(_no_replicas_fact(name, spec, scale, evidence.context.now))
         facts += job_facts(name, spec, observed.jobs.get(service), runs, evidence.context.now)
     view = _make_view(name, with_problems(facts, name, evidence.problems), f"{name} has no problem", None)
     return msgspec.structs.replace(view, log_of=f"{name}/{runs[-1].run}" if runs else "")
@@ -346,6 +349,9 @@ def _rollout_facts(deployment: str, name: str, rollout: RolloutRecord | None, no
 
 def _no_replicas_fact(name: str, service: Service, scale: ScaleRecord, now: float) -> WhyFact:
     duration = format_duration(now - scale.at)
+    if waits_for_data(scale):
+        text, cause = f"no replicas for {duration}: {scale.reason}", f"{name} stays stopped until its data is restored"
+        return WhyFact(name="wanted", state="wrong", text=text, cause=cause, fix=advise_restore(name))
     if scale.wakes_to:
         text = f"asleep and stopped for {duration}; a request starts it"
         return WhyFact(name="wanted", state="note", text=text, cause=f"{name} is {text}")

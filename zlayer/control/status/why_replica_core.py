@@ -22,7 +22,8 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import Decision
-from zlayer.model.storage.volumes import volume_keys, volume_name
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
+from zlayer.model.storage.volumes import DATA_MISSING, volume_keys
 from zlayer.model.why import Listening, WhyFact
 
 _SETTLING_S = 10.0  # a replica that crashed before has to run for so long before it counts as stable
@@ -90,17 +91,21 @@ def _node_fact(view: AllocationView, service: Service, context: Context) -> WhyF
             release = (
                 f"zlayer volume release {allocation.deployment}/{volume[1]} (the next replica starts without its data)"
             )
-            fix = fix or (release if "was removed" in why else f"bring that node back, or: {release}")
+            if "was removed" in why:
+                fix = fix or f"{RESTORE_ALL}; without a backup: {release}"
+            fix = fix or f"bring that node back; if it is lost for good, remove it, and then: {RESTORE_ALL}"
             return _make_fact("node", "wrong", why, f"{name} {why}", fix)
+        if why.startswith(WAITS_FOR_VOLUME) and why.endswith(DATA_MISSING):
+            return _make_fact("node", "wrong", why, f"{name} {why}", RESTORE_ALL)
         fix = fix or (_lock_fix(context) if why.startswith(WAITS_FOR_VOLUME) else _placement_fix(service))
         return _make_fact("node", "wrong", f"none fits: {why}", f"{name} has no node: {why}", fix)
     if all(node.node != allocation.node for node in context.stats):
         text = f"{view.node}, which does not report"
         fix = "on that node, run `zlayer doctor`, then read the log of `zlayer serve`"
-        keys = volume_keys(service, allocation.deployment, allocation.replica)
-        commands = [f"zlayer node lost {view.node}"] if service.writes_to_host else []
-        if commands := [*commands, *(f"zlayer volume release {volume_name(key)}" for key in keys)]:
-            fix += f"; if it does not come back: {' and '.join(commands)}, then restore a backup"
+        if volume_keys(service, allocation.deployment, allocation.replica):
+            fix += f"; if it does not come back: zlayer node rm {view.node} --force, and then: {RESTORE_ALL}"
+        elif service.writes_to_host:
+            fix += f"; if it does not come back: zlayer node lost {view.node}, then restore a backup"
         return _make_fact("node", "wrong", text, f"{name} is on {text}", fix)
     placed = _newest_decision(context, view, "placed")
     return _make_fact("node", "ok", placed.message.removeprefix("on ") if placed is not None else view.node)

@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 
 from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record
-from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts, start_restored
+from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import FormerCopies, RunningTime, read_original
 from zlayer.data.volumes.running_services import Expected
@@ -29,6 +29,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import NOT_RUNNING_YET, ExchangedVolume, RestoreRecord, restored_name
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import VolumeClaims, node_name, service_key
@@ -129,8 +130,7 @@ class DataExchanges:
         for key in volumes:
             name = volume_name(key)
             if (self._volumes.node_of(key),) not in self._cache.snapshot(self._tables.nodes):
-                fix = f"zlayer volume release {name}, and repeat this when the service runs"
-                raise ConflictError(f"the node of volume {name} was removed", fix=fix)
+                raise ConflictError(f"the node of volume {name} was removed", fix=RESTORE_ALL)
 
     async def replace(
         self,
@@ -162,6 +162,8 @@ class DataExchanges:
                 why=switch.problem,
                 fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
             )
+        if not record.keeps_stopped:
+            self._parts.starts.check_started(deployment, spec.name, record.backup)
         if switch.problem:
             raise DataBackupError(
                 f"{name} has the data of {record.backup}, {NOT_RUNNING_YET}",
@@ -178,7 +180,8 @@ class DataExchanges:
         started_at = self._clock.now()
         if fill is not None:
             await fill()
-        await start_restored(self._parts, deployment, service)
+        await self._parts.starts.start(deployment, service)
+        self._parts.starts.check_started(deployment, service, backup)
         await self._volumes.running.wait(
             Expected(deployment=deployment, service=service, is_confirmed=False), HEALTHY_S
         )

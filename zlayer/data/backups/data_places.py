@@ -10,9 +10,9 @@ from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import has_runs
 from zlayer.model.node import describe_mismatch
-from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_keys
 from zlayer.model.storage.major_upgrades import UPGRADING
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_keys
 from zlayer.model.workload import fingerprint
@@ -98,7 +98,7 @@ class DataPlaces:
         if spec is not None and has_runs(spec) and self._has_first_run(deployment, service):
             return False
         if scale is not None and scale.wanted == 0:
-            return scale.reason != WITHOUT_DATA and all(map(_has_stopped, views))
+            return not waits_for_data(scale) and all(map(_has_stopped, views))
         if any(view.is_completed for view in views) and all(view.is_completed or _has_stopped(view) for view in views):
             return True
         return any(

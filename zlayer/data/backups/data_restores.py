@@ -35,10 +35,11 @@ from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.recovery_core import choose_recovery, choose_restore
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.backups.restored_starts import RestoredStarts
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.databases.passwords import ReadValues
 from zlayer.data.node_calls import check_orders, with_columns
-from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
@@ -106,6 +107,8 @@ class DataRestores:
         self._server = server
         self._read_values = read_values
         self._copies = RestoredCopies(tables, cache, backups, clock, nodes, services, volumes)
+        self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
+        self.missing = MissingData(tables, cache, clock, nodes, self._loads.find_service_node)
         switch_parts = RestoreSwitchParts(
             tables=tables,
             cache=cache,
@@ -114,10 +117,10 @@ class DataRestores:
             volumes=volumes,
             services=services,
             copies=self._copies,
+            starts=RestoredStarts(tables, cache, backups, services, self.missing),
             restore_passwords=self._restore_passwords,
         )
         self._exchanges = DataExchanges(switch_parts, server)
-        self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
         self.parts = RestoreParts(
             tables=tables,
             cache=cache,
@@ -127,6 +130,7 @@ class DataRestores:
             copies=self._copies,
             loads=self._loads,
             exchanges=self._exchanges,
+            missing=self.missing,
         )
         self.start = ProofStart(tables, cache, nodes, volumes, self._copies)
         self._proofs: set[str] = set()  # deployments in which this process tests backups

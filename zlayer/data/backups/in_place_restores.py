@@ -30,7 +30,7 @@ from zlayer.data.backups.other_source_core import find_source_login, fit_backup,
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
-from zlayer.data.volumes.lost_data import find_lost, is_waiting
+from zlayer.data.volumes.lost_data import MissingData, find_lost, is_waiting
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
 from zlayer.link import Nodes
@@ -54,6 +54,7 @@ class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
     copies: RestoredCopies
     loads: BackupLoads
     exchanges: DataExchanges
+    missing: MissingData
 
 
 class InPlaceRestore:
@@ -349,6 +350,8 @@ class InPlaceRestore:
             ):
                 bound |= self._folder_ends.keys()  # on any other node, the service would start with empty folders
             await self._folders.fill(f"{FORMER_FILES}{copy.rpartition('-')[2]}", bound)
+            # A folder that was not filled has files already, or its node allows no replica to use it
+            await parts.missing.unmark(self._deployment, self._folder_ends.keys() - self._folders.failures.keys())
 
         async def prepare() -> None:
             # The dump of an earlier release has no files: those beside the database stay as they are

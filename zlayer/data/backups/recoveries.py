@@ -21,6 +21,7 @@ from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, DataBackupError
 from zlayer.model.storage.data import DataBackup, DataRestored, DataRestoreRequest
 from zlayer.model.storage.host_folders import saved_volume_names
+from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.moments_core import Covering
 
 log = logging.getLogger(__name__)
@@ -41,6 +42,13 @@ class Recoveries:
         parts = self._copies.restores.parts
         if (lacks_data := is_waiting(parts.cache, parts.tables, deployment, service)) and not request.is_beside:
             await self._refuse_strangers(f"{deployment}/{service}")
+            unknown = await parts.missing.update(deployment)
+            if is_open and (own := select_mounted(self._copies.restores.find_service(deployment, service), unknown)):
+                raise ConflictError(
+                    f"{deployment}/{service} was not restored: {describe_mount(own[0])} may have files",
+                    why="its node does not answer, or another operation works on it",
+                    fix="repeat this when `zlayer volume ls` shows neither",
+                )
         targets: Sequence[str] = [view.name for view in self._backups.targets.list()]
         holdings = self._backups.holdings(deployment, service)
         if is_open and (lacks_data or find_emptied_at(holdings)):
@@ -53,6 +61,11 @@ class Recoveries:
             spared = await shared.fill(is_chosen=is_open)
             if is_open and (started := await shared.start_if_complete(spared)):
                 return self._with_earlier_data(started, service) if started.backup.service == service else started
+            if is_open and (inherited := shared.find_inherited()) is not None:
+                named = msgspec.structs.replace(
+                    request, source=f"{deployment}/{inherited.service}", backup=inherited.id
+                )
+                return await self._copies.restores.restore_from(deployment, service, named)
         if at := (source if isinstance(source, Covering) else request.at):
             restored = await self._moments.restore(deployment, service, at, request)
         else:

@@ -11,12 +11,11 @@ import msgspec
 
 from zlayer.control import Admission
 from zlayer.data.backups.restored_copies import RestoredCopies
-from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.data.backups.restored_starts import RestoredStarts
 from zlayer.data.volumes.switch import Switch, SwitchParts
 from zlayer.data.volumes.switch_core import SwitchStep
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.edge.cache import PurgeRequest
-from zlayer.model.jobs import has_runs
 from zlayer.model.records import Decision, Level
 from zlayer.model.storage.data import RestoreRecord, restored_name
 from zlayer.model.storage.generations import GenerationReason
@@ -32,15 +31,8 @@ class RestoreSwitchParts(SwitchParts, frozen=True, kw_only=True):
 
     services: Admission
     copies: RestoredCopies
+    starts: RestoredStarts
     restore_passwords: Callable[[str, str], Awaitable[Sequence[str]]]  # returns the secrets that are still refused
-
-
-async def start_restored(parts: RestoreSwitchParts, deployment: str, service: str) -> None:
-    """Start a service that has got its data. A job only stops waiting for its data."""
-    deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
-    spec = deployed.spec.services.get(service) if deployed is not None else None
-    if spec is None or not has_runs(spec) or is_waiting(parts.cache, parts.tables, deployment, service):
-        await parts.services.start(deployment, service)
 
 
 class RestoreSwitch(Switch[RestoreRecord]):
@@ -136,9 +128,14 @@ class RestoreSwitch(Switch[RestoreRecord]):
         await self.advance("switched")
 
     async def _let_start(self) -> None:
+        starts = self._parts.starts
+        if self.record.is_former:  # the former data may be the empty volume of a new machine
+            await starts.missing.update(self._deployment)
+        else:
+            await starts.missing.unmark(self._deployment, [one.volume for one in self.present()])
         if self._is_deployed() and self.present():
             if not self.record.keeps_stopped:
-                await start_restored(self._parts, self._deployment, self._service)
+                await starts.start(self._deployment, self._service)
             await self._purge_caches()
         await self.advance("starting")
 

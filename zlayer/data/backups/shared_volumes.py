@@ -2,15 +2,18 @@
 
 from collections.abc import Mapping, Sequence, Set
 
+from zlayer.control.admission.missing_data import list_missing
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.in_place_restores import InPlaceRestore
-from zlayer.data.backups.shared_volumes_core import Offer, choose_offers, is_filled, list_written, name_mount
+from zlayer.data.backups.recovery_plan_core import Offer, list_written, name_mount
+from zlayer.data.backups.restored_starts import read_offers
 from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.errors import ConflictError
-from zlayer.model.deployment import Service
-from zlayer.model.storage.data import WITHOUT_DATA, DataBackup, DataRestored
-from zlayer.store import service_key
+from zlayer.model.storage.data import PRESENT_FILES, DataBackup, DataRestored
+from zlayer.model.storage.host_folders import SLASH
+from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
+from zlayer.model.storage.volumes import has_replica
 
 
 class SharedVolumes:
@@ -22,34 +25,46 @@ class SharedVolumes:
         """`targets`: those that can be read."""
         self._restores = restores
         self._cache, self._tables = restores.parts.cache, restores.parts.tables
-        self._deployment = deployment
+        self._deployment, self._name = deployment, f"{deployment}/{service}"
         self._spec = restores.find_service(deployment, service)
-        self._services = self._cache.snapshot(self._tables.deployments)[deployment.lower(),].value.spec.services
-        holdings = {name: backups.holdings(deployment, name).at_targets(targets) for name in self._services}
-        self._own = choose_offers([holdings[service]])
-        self._offers = choose_offers(holdings.values())
+        deployed = self._cache.snapshot(self._tables.deployments)[deployment.lower(),].value.spec
+        self._own = read_offers(backups, deployed, targets, only=service)
+        self._offers = read_offers(backups, deployed, targets)
         self._mounts = [name_mount(volume) for volume in self._spec.volumes if volume.name or volume.host]
+        self._is_database = any(offer.is_database for offer in self._own.values())
+
+    def find_inherited(self) -> DataBackup | None:
+        """Return the database's backup if it was made under another name of the service."""
+        offer = max(self._own.values(), key=lambda one: one.rank, default=None)
+        is_inherited = offer is not None and offer.is_database and offer.is_inherited
+        return offer.source if is_inherited and offer is not None and isinstance(offer.source, DataBackup) else None
 
     async def fill(self, *, is_chosen: bool) -> Set[str]:
         """Restore the other services' backups, and start none of these services. Return the volumes that the service's
         own restore must leave alone. `is_chosen`: by zlayer; a backup that the user has named is restored whole."""
-        is_database = any(offer.is_database for offer in self._own.values())
-        own = self._own.keys() if is_database else set() if is_chosen else list_written(self._spec).keys()
+        own: Set[str] = set() if is_chosen else list_written(self._spec).keys()
+        if self._is_database and (not is_chosen or any(map(self._is_missing, self._own))):
+            own = self._own.keys()
+            if is_chosen:
+                await self._refuse_replacing_files()
         offers = {mount: offer for mount, offer in self._offers.items() if mount not in own}
         spared = set()
-        for mount in (mount for mount in self._mounts if mount in offers):
-            offer = offers[mount]
-            if await self._is_filled(mount):
+        for mount in (mount for mount in self._mounts if mount not in own):
+            offer = offers.get(mount)
+            is_own = offer is not None and offer.spec.name == self._spec.name and not offer.is_inherited
+            if is_own and mount.startswith(SLASH):
+                continue  # the restore leaves the files of a bind mount alone, and reports that
+            if not self._is_missing(mount):
                 spared.add(mount)
-            elif offer.spec.name == self._spec.name:
+            elif offer is None or is_own:
                 continue
             elif isinstance(offer.source, DataBackup) and not offer.is_database:
-                await self._restore_files(offer.spec, offer.source, offers)
+                await self._restore_files(offer, offer.source, offers)
                 spared.add(mount)
-            elif not is_database and is_waiting(self._cache, self._tables, self._deployment, offer.spec.name):
+            elif not self._is_database and is_waiting(self._cache, self._tables, self._deployment, offer.spec.name):
                 database = f"{self._deployment}/{offer.spec.name}"
                 raise ConflictError(
-                    f"{self._deployment}/{self._spec.name} was not restored",
+                    f"{self._name} was not restored",
                     why=f"it shares a volume with the database {database}, which still waits for its data",
                     fix=f"zlayer restore {database}, and then repeat this",
                 )
@@ -59,44 +74,64 @@ class SharedVolumes:
 
     async def start_if_complete(self, spared: Set[str]) -> DataRestored | None:
         """Start the service if its own backup has nothing to add to the `spared` volumes. None: it was not started."""
-        existing = {key[1] for key in self._cache.snapshot(self._tables.volumes) if key[0] == self._deployment.lower()}
+        recorded = {key[1] for key in self._cache.snapshot(self._tables.volumes) if key[0] == self._deployment.lower()}
+        if any(volume.name in self._own.keys() - recorded for volume in self._spec.volumes):
+            return None  # the volume was removed, and would start empty
         # A service that only reads would be useless without any of its volumes
-        wanted = list_written(self._spec).keys() or self._mounts
-        if not spared or not (self._own.keys() or existing.intersection(wanted)) <= spared:
+        needed = self._own.keys() or recorded.intersection(list_written(self._spec) or self._mounts)
+        missing = select_mounted(self._spec, list_missing(self._cache, self._tables, self._deployment))
+        if not needed <= spared or (missing and not needed):
             return None
-        offer, name = min((self._offers[mount] for mount in spared), key=lambda offer: offer.rank), self._spec.name
-        backup = offer.source
-        if not isinstance(backup, DataBackup):
-            at = backup.span.until
-            backup = DataBackup(
-                id="", deployment=self._deployment, service=offer.spec.name, method="postgres", made_at=at
-            )
-        took_s = await self._restores.exchanges.restart(self._deployment, name, backup.id)
-        return DataRestored(backup=backup, deployment=self._deployment, service=name, took_s=took_s, can_undo=False)
+        backup, found = self._describe_data(spared)
+        took_s = await self._restores.exchanges.restart(self._deployment, self._spec.name, backup.id)
+        return DataRestored(
+            backup=backup,
+            deployment=self._deployment,
+            service=self._spec.name,
+            took_s=took_s,
+            found=found,
+            can_undo=False,
+        )
 
-    async def _restore_files(self, writer: Service, backup: DataBackup, offers: Mapping[str, Offer]) -> None:
-        best = [mount for mount, offer in offers.items() if offer.spec.name == writer.name]
-        spared = list_written(writer).keys() - {mount for mount in best if not await self._is_filled(mount)}
-        restore = InPlaceRestore(self._restores.parts, self._deployment, writer, backup, 0, spared=spared, starts=False)
+    def _describe_data(self, spared: Set[str]) -> tuple[DataBackup, str]:
+        """Return the oldest backup among those of the volumes, and `DataRestored.found`."""
+        volumes = self._cache.snapshot(self._tables.volumes).items()
+        since = self._cache.snapshot(self._tables.scale)[self._deployment.lower(), self._spec.name].value.at
+        unchanged = {
+            key[1] for key, one in volumes if key[0] == self._deployment.lower() and one.value.replaced_at < since
+        }
+        offers = [self._offers[mount] for mount in spared - unchanged if mount in self._offers]
+        oldest = min(offers, key=lambda offer: offer.rank, default=None)
+        if oldest is None:
+            now = self._restores.parts.clock.now()
+            none = DataBackup(id="", deployment=self._deployment, service=self._spec.name, method="files", made_at=now)
+            return none, PRESENT_FILES
+        if isinstance(oldest.source, DataBackup):
+            return oldest.source, ""
+        at = oldest.source.span.until
+        return DataBackup(
+            id="", deployment=self._deployment, service=oldest.spec.name, method="postgres", made_at=at
+        ), ""
+
+    async def _restore_files(self, offer: Offer, backup: DataBackup, offers: Mapping[str, Offer]) -> None:
+        best = {mount for mount, other in offers.items() if other == offer and self._is_missing(mount)}
+        parts, spared = self._restores.parts, list_written(offer.spec).keys() - best
+        restore = InPlaceRestore(parts, self._deployment, offer.spec, backup, 0, spared=spared, starts=False)
         await restore.spare_intact_replicas()
         await self._restores.complete(restore.run(overwrites_folders=False))
 
-    async def _is_filled(self, mount: str) -> bool:
-        cache, tables, deployment = self._cache, self._tables, self._deployment.lower()
-        scales = cache.snapshot(tables.scale)
-        since = scales[service_key(deployment, self._spec.name)].value.at
-        writers = [
-            stored.value
-            for name, spec in self._services.items()
-            if mount in list_written(spec) and (stored := scales.get(service_key(deployment, name))) is not None
-            if spec.rtype == "service" or stored.value.reason == WITHOUT_DATA
-        ]
-        if not any(volume.name == mount for spec in self._services.values() for volume in spec.volumes):
-            # A host folder has no record. Its restore leaves the files alone that it finds there
-            return not is_waiting(cache, tables, deployment, self._offers[mount].spec.name)
-        records = {
-            key: one.value for key, one in cache.snapshot(tables.volumes).items() if key[:2] == (deployment, mount)
-        }
-        is_replaced = all(record.replaced_at > max(since, record.released_at) for record in records.values())
-        has_files = is_replaced and not await find_lost(cache, tables, self._restores.parts.nodes, records)
-        return is_filled(writers, since, is_replaced=is_replaced, has_files=has_files)
+    async def _refuse_replacing_files(self) -> None:
+        """A database's backup is restored whole. Raise ConflictError if that would replace a volume's files."""
+        cache, tables = self._cache, self._tables
+        keys = [key for key in cache.snapshot(tables.volumes) if key[0] == self._deployment.lower()]
+        named = {volume.name for volume in self._spec.volumes if volume.name in self._own}
+        intact = {key for key in keys if key[1] in named and not (has_replica(key) or self._is_missing(key[1]))}
+        if with_files := intact - await find_lost(cache, tables, self._restores.parts.nodes, intact):
+            raise ConflictError(
+                f"{self._name} was not restored: {describe_mount(min(with_files))} has files, which may be newer",
+                why="the volumes of a database only fit together with those of the same backup",
+                fix=f"to replace all of them: zlayer restore {self._name}; to keep them: zlayer start {self._name}",
+            )
+
+    def _is_missing(self, mount: str) -> bool:
+        return any(key[1] == mount for key in list_missing(self._cache, self._tables, self._deployment))

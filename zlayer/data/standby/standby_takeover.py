@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.data.node_calls import check_orders
 from zlayer.data.standby.standby_core import (
     last_shutdown_command,
@@ -26,7 +27,6 @@ from zlayer.data.standby.standby_core import (
 from zlayer.data.standby.standby_records import COMMAND_S
 from zlayer.data.standby.standby_switchover import LOCKED_S, Switchover
 from zlayer.data.standby.steps_core import Facts, advise_start
-from zlayer.data.volumes.lost_data import end_waits
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.link.work import (
     FinishCopy,
@@ -120,8 +120,14 @@ class Takeover(Switchover):
             self._record, state="interrupted", since=self._now(), lost_node=None, build="", problem="it is built again"
         )
         record = msgspec.structs.replace(record, period="", is_synchronous=False)
-        generation = (home.value or VolumeRecord(node=None)).generation
-        free = VolumeRecord(node=lost, at=self._now(), replaced_at=self._record.replaced_at, generation=generation)
+        before = home.value or VolumeRecord(node=None)
+        free = VolumeRecord(
+            node=lost,
+            at=self._now(),
+            replaced_at=self._record.replaced_at,
+            generation=before.generation,
+            missing=before.missing,
+        )
         state = "is back and continues" if self._reports(lost) else "keeps the volume"
         writes = [
             self._tables.volumes.op_put(self._volume, free),
@@ -183,7 +189,10 @@ class Takeover(Switchover):
             since=now, transaction_at=record.transaction_at, failover=failover[0], failover_at=failover[1]
         )
         copied = self._cache.find(tables.volumes, *self._copy_volume)
+        starts = MissingWrites(self._cache, tables, self._volume[0], now)
+        starts.start_users([self._volume])
         guards = (
+            *starts.guards,
             tables.volumes.compare(home),
             tables.volumes.compare(copied),
             tables.volume_moves.compare(moves),
@@ -195,7 +204,7 @@ class Takeover(Switchover):
             tables.volumes.op_delete(self._copy_volume),
             tables.volume_moves.op_put(self._volume, moved),
             tables.standbys.op_put(self._key, fresh),
-            *await end_waits(self._cache, tables, self._nodes, (self._volume,), now),
+            *starts.writes,
             self._event(text, "info" if record.switchover else "warning"),
         )
         await self._cache.write(tables, guards, writes)

@@ -13,7 +13,6 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.config import Config
-from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.backups.data_core import unprotected_services
 from zlayer.data.databases.major_upgrades_core import READER
 from zlayer.data.state.rehearsal import leave_production
@@ -26,8 +25,9 @@ from zlayer.model.storage.backups import BackupRecord
 from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
-from zlayer.model.storage.host_folders import is_host_folder, saved_folders
-from zlayer.model.storage.volumes import is_image_volume
+from zlayer.model.storage.host_folders import folder_path, is_host_folder, saved_folders
+from zlayer.model.storage.missing_data_core import list_folder_keys, select_mounted, waiting_scale
+from zlayer.model.storage.volumes import STATE_RESTORED, MissingMark, VolumeKey, VolumeRecord, is_image_volume
 from zlayer.node.agent import list_formers
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
 
@@ -75,7 +75,8 @@ async def adapt_state(
         if succession.is_rehearsal:
             await _write(store, await leave_production(tables, node), 1)  # a deployment may fill a transaction
         services = await _read_services(tables)
-        affected = await _services_without_volumes(tables, services, node, None if is_foreign else volumes)
+        missing = await _list_missing_volumes(tables, node, None if is_foreign else volumes)
+        affected = await _services_without_volumes(tables, services, node, missing, is_foreign=is_foreign)
         foreign = ("/".join(key) for key in sorted(affected) if is_foreign and _has_local_folders(services[key]))
         apart = await _name_apart(tables, services, node, affected)
         await tables.lineage.put(
@@ -105,6 +106,9 @@ async def adapt_state(
                 and record.value.desired != "stopped"
             ]
             await _write(store, stopped, limits.batch_operations)
+            waiting = {key: services[key] for key in affected}
+            marks = await _mark_missing(tables, waiting, missing, now, is_foreign=is_foreign)
+            await _write(store, marks, limits.batch_operations)
             await _write(
                 store, [await _scale_to_zero(tables, key, now) for key in sorted(affected)], limits.batch_operations
             )
@@ -210,17 +214,53 @@ async def _name_apart(
     )
 
 
-async def _services_without_volumes(
-    tables: Tables, services: Services, node: NodeId, volumes: Path | None
-) -> set[tuple[str, str]]:
-    """Return services whose named volume or host folder was on the node, and is missing on this machine. `volumes`: its
-    folder of named volumes; None: all its data is of another branch."""
-    missing = {
-        record.key[:2]
+async def _list_missing_volumes(tables: Tables, node: NodeId, volumes: Path | None) -> set[VolumeKey]:
+    """Return the node's named volumes that this machine lacks. `volumes`: its folder of named volumes; None: all its
+    data is of another branch."""
+    return {
+        record.key
         for record in await tables.volumes.all()
-        if record.value.node == node and not is_image_volume(record.key)
+        if record.value.node == node and not (is_image_volume(record.key) or is_host_folder(record.key))
         if volumes is None or not volumes.joinpath(*record.key).exists()
     }
+
+
+async def _mark_missing(
+    tables: Tables, waiting: Services, missing: Collection[VolumeKey], now: float, *, is_foreign: bool
+) -> list[Operation]:
+    """Mark the missing volumes and bind mounts of the `waiting` services. Volumes that no service mounts are marked if
+    their deployment has backups: a deploy may use them again."""
+    specs = {record.key[0]: record.value.spec for record in await tables.deployments.all() if not record.value.deleting}
+    backed_up = {record.key[0] for record in await tables.data_backups.all()}
+    marked = {
+        key
+        for key in missing
+        if key[0] in backed_up
+        if key[0] not in specs or not any(select_mounted(one, [key]) for one in specs[key[0]].services.values())
+    }
+    for (deployment, name), service in waiting.items():
+        scale = (await tables.scale.get(*service_key(deployment, name))).value
+        is_replaced = is_foreign and _has_local_folders(service)
+        folders = [key for key in list_folder_keys(service, deployment, scale) if is_replaced or _is_empty(key)]
+        marked.update(select_mounted(service, [*folders, *(key for key in missing if key[0] == deployment)]))
+    records = {record.key: record.value for record in await tables.volumes.all()}
+    mark, unbound = MissingMark(at=now, cause=STATE_RESTORED), VolumeRecord(node=None, at=now)
+    return [
+        tables.volumes.op_put(key, msgspec.structs.replace(records.get(key, unbound), missing=mark))
+        for key in sorted(marked)
+    ]
+
+
+def _is_empty(key: VolumeKey) -> bool:
+    folder = Path(folder_path(key))
+    return not (folder.is_dir() and any(folder.iterdir()))
+
+
+async def _services_without_volumes(
+    tables: Tables, services: Services, node: NodeId, volumes: Collection[VolumeKey], *, is_foreign: bool
+) -> set[tuple[str, str]]:
+    """Return services that mount one of the missing `volumes`, or whose host folder is missing on this machine."""
+    missing = {key[:2] for key in volumes}
     # The state may be older than the first backup of a host folder, which has no record either
     has_target = bool(await tables.data_targets.all())
     allocations = [record.value for record in await tables.allocations.all()]
@@ -232,7 +272,7 @@ async def _services_without_volumes(
         or (
             has_target
             and key not in elsewhere
-            and (_lacks_folders(service) or (volumes is None and _has_local_folders(service)))
+            and (_lacks_folders(service) or (is_foreign and _has_local_folders(service)))
         )
     }
 

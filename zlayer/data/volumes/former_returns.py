@@ -11,8 +11,8 @@ from collections.abc import Sequence
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.data.volumes.former_copies import FormerCopies
-from zlayer.data.volumes.lost_data import end_waits
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
 from zlayer.data.volumes.standby_takeovers import check_stopped, stop_lost_users
 from zlayer.data.volumes.volumes import Volumes
@@ -100,10 +100,12 @@ class FormerReturns:
         self, volume: VolumeKey, node: NodeId, plan: MovePlan, formers: Sequence[Record[FormerRecord]]
     ) -> None:
         tables, now, name = self._tables, self._clock.now(), formers[0].value.id
-        starts = await end_waits(self._cache, tables, self._nodes, plan.volumes, now)
         guards, writes = stop_lost_users(self._cache, tables, self._volumes, plan.volumes, now)
-        writes += starts
         found, emptied = {stored.value.volume: stored for stored in formers}, ""
+        starts = MissingWrites(self._cache, tables, volume[0], now)
+        starts.start_users(found.keys())
+        guards += starts.guards
+        writes += starts.writes
         for key in plan.volumes:
             home, bound = self._cache.find(tables.volumes, *key), self._home(key).replaced_on(node, "return", now)
             guards.append(tables.volumes.compare(home))
@@ -119,6 +121,8 @@ class FormerReturns:
             elif home.value is not None and home.value.node == node:
                 writes.append(tables.volumes.op_put(key, home.value.unlocked()))
                 continue
+            elif (mark := self._home(key).missing) is not None:
+                bound = msgspec.structs.replace(bound, missing=mark)
             else:
                 emptied += f"; {volume_name(key)} has no such copy, and starts empty"
             writes.append(tables.volumes.op_put(key, bound))

@@ -6,19 +6,16 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.control.admission.operator_actions import waiting_scale
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, place_on
-from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.standbys import TAKING_OVER
-from zlayer.model.storage.volumes import VolumeKey, bound_volumes, has_replica, volume_name
-from zlayer.store import Tables, WatchCache, replica_views, run_views, service_key
-
-SETTLE_S = 1.0  # a controller may be about to create an allocation for the former scale
-_MAX_TRIES = 10
+from zlayer.model.storage.volumes import NODE_REMOVED, VolumeKey, bound_volumes, has_replica, volume_name
+from zlayer.store import Tables, WatchCache, service_key
 
 
 class RemovedVolumes:
@@ -34,10 +31,12 @@ class RemovedVolumes:
         self._volumes = {key: one for key, one in cache.snapshot(tables.volumes).items() if key[0] == record.spec.key}
         self._homes = {key: one.value.node for key, one in self._volumes.items() if one.value.node is not None}
         self._lost = {key for key, node in self._homes.items() if not self._is_known(node)}
+        unbound = (key for key, one in self._volumes.items() if one.value.node is None and one.value.missing)
+        self._lost |= {key for key in unbound if not is_host_folder(key)}
 
     async def rebind(self, name: str) -> None:
-        """Bind the service's lost volumes to a remaining node, with those of the services that share one. All these
-        services then wait for their data. Raises NotFoundError, and ConflictError if a standby has the data or no node
+        """Bind the service's lost volumes to a remaining node, with those of the services that share one, and
+        mark their data as missing. Raises NotFoundError, and ConflictError if a standby has the data or no node
         fits."""
         if name not in self._spec.services:
             raise NotFoundError(f"there is no service {self._spec.name}/{name}")
@@ -51,17 +50,12 @@ class RemovedVolumes:
             return
         self._check_no_standby(users, keys)
         homes = self._choose_homes(users)
-        for _ in range(_MAX_TRIES):
-            if all([await self._stop(user, is_alone=all(one.rtype != "service" for one in users)) for user in users]):
-                volumes, stored = self._tables.volumes, [self._volumes[key] for key in keys]
-                writes = [
-                    volumes.op_put(one.key, msgspec.structs.replace(one.value, node=homes[one.key])) for one in stored
-                ]
-                if await self._cache.write(self._tables, [volumes.compare(one) for one in stored], writes):
-                    return
-                break
-            await self._clock.sleep(SETTLE_S)
-        raise ConflictError(f"{self._spec.name}/{name} was changed by others at the same time", fix="try again")
+        marks = MissingWrites(self._cache, self._tables, self._spec.key, self._clock.now())
+        for key in sorted(keys):
+            marks.mark(key, NODE_REMOVED, msgspec.structs.replace(self._volumes[key].value, node=homes[key]))
+        marks.stop_users(keys)
+        if not await marks.commit():
+            raise ConflictError(f"{self._spec.name}/{name} was changed by others at the same time", fix="try again")
 
     def _is_known(self, node: NodeId | None) -> bool:
         return (node,) in self._cache.snapshot(self._tables.nodes)
@@ -121,23 +115,3 @@ class RemovedVolumes:
                 bound_volumes(replica.service, self._spec.key, replica.replica, self._lost), result.node
             )
         return homes
-
-    async def _stop(self, user: Service, *, is_alone: bool) -> bool:
-        """Let a service wait for its data. Return whether it did already, and has no allocation that could start on the
-        empty volume. A job waits only if it has backups, or no service shares its volumes (`is_alone`)."""
-        cache, tables, now = self._cache, self._tables, self._clock.now()
-        key, guards, writes = service_key(self._spec.name, user.name), [], []
-        if (user.rtype == "service" or user.backup is not None or is_alone) and not is_waiting(cache, tables, *key):
-            scale = cache.find(tables.scale, *key)
-            guards, writes = [tables.scale.compare(scale)], [tables.scale.op_put(key, waiting_scale(scale.value, now))]
-        views = (*replica_views(cache, tables).get(key, ()), *run_views(cache, tables).get(key, ()))
-        unplaced = [
-            view.allocation for view in views if view.allocation.node is None and view.allocation.desired != "stopped"
-        ]
-        for allocation in unplaced[: self._config.store.batch_operations]:
-            guards.append(tables.allocations.compare(cache.find(tables.allocations, allocation.id)))
-            stopped = msgspec.structs.replace(allocation, desired="stopped", stopped_at=now)
-            writes.append(tables.allocations.op_put(allocation.id, stopped))
-        if writes:
-            await cache.write(tables, guards, writes)
-        return not writes

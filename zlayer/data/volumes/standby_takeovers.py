@@ -10,6 +10,7 @@ from functools import partial
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.data.volumes.former_copies import FormerCopies
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
 from zlayer.data.volumes.volumes import Volumes
@@ -22,6 +23,7 @@ from zlayer.model.fencing_core import can_be_gone, has_stopped
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.former_data import FormerRecord, former_id
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
@@ -88,7 +90,9 @@ class StandbyTakeovers:
         except NotFoundError as exc:
             missing_copy = msgspec.structs.replace(taken, copied_at=0.0, is_complete=False)
             await self._cache.write(self._tables, (guard,), (copies.op_put(taken.volumes[0], missing_copy),))
-            fix = f"if its node does not come back: zlayer volume release {name}, then restore a backup"
+            is_known = (source,) in self._cache.snapshot(self._tables.nodes)
+            removal = f"zlayer node rm {self._name_of(source)} --force"
+            fix = f"if its node does not come back: {removal}, and then: {RESTORE_ALL}" if is_known else RESTORE_ALL
             raise NotFoundError(f"the copy of volume {name} is missing", where=exc.where, fix=fix) from exc
         await self._bind(volume, plan, taken, guard, outage.since if outage is not None else 0.0)
 
@@ -138,7 +142,9 @@ class StandbyTakeovers:
             writes.append(tables.volumes.op_put(key, taken))
             writes.append(tables.volume_formers.op_put(left.key, left))
         more_guards, stops = stop_lost_users(self._cache, tables, self._volumes, copy.volumes, now)
-        guards, writes = [*guards, *more_guards], [*writes, *stops]
+        starts = MissingWrites(self._cache, tables, volume[0], now)
+        starts.start_users(copy.volumes)
+        guards, writes = [*guards, *more_guards, *starts.guards], [*writes, *stops, *starts.writes]
         if not await self._cache.write(tables, guards, writes):
             raise ConflictError(f"volume {volume_name(volume)} was changed by others at the same time", fix="try again")
 

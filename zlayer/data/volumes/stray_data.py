@@ -11,8 +11,7 @@ from collections.abc import Collection, Set
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.control.admission.operator_actions import waiting_scale
-from zlayer.data.volumes.lost_data import find_users, is_waiting
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
@@ -28,8 +27,8 @@ from zlayer.model.storage.former_data import (
     former_time,
 )
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume
-from zlayer.store import CLUSTER, Record, Tables, WatchCache, absent, service_key
+from zlayer.model.storage.volumes import LEFT_NODE, VolumeKey, VolumeRecord, is_image_volume
+from zlayer.store import CLUSTER, Record, Tables, WatchCache, absent
 
 log = logging.getLogger(__name__)
 
@@ -133,8 +132,8 @@ class StrayData:
         return bool(await self._cache.write(tables, guards, (tables.volume_formers.op_put(former.key, former),)))
 
     async def _survey(self, node: NodeId) -> bool:
-        """Record the node's unknown former copies, and stop the services whose volumes have left it. Return whether
-        that is complete."""
+        """Record the node's unknown former copies, and mark the volumes that have left it. Return whether that is
+        complete."""
         cache, tables, formers = self._cache, self._tables, self._tables.volume_formers
         volumes = {stored.key: stored for stored in self._list_lasting()}
         own = tuple(key for key, stored in cache.snapshot(tables.volumes).items() if stored.value.node == node)
@@ -151,26 +150,24 @@ class StrayData:
             if former.key not in known:
                 unknown = absent(formers.store_key(former.key))
                 await cache.write(tables, (unknown,), (formers.op_put(former.key, former),))
-        return all([await self._stop_users(volumes[key]) for key in survey.left if key in volumes])
+        return all([await self._mark_left(volumes[key]) for key in survey.left if key in volumes])
 
     def _has_continued(self, volume: VolumeKey, since: float = 0.0) -> bool:
         """Return whether a volume is in service, and this state knows all its moves and takeovers since that time."""
         cache, tables = self._cache, self._tables
         home = cache.find(tables.volumes, *volume).value
-        if home is None or (home.node,) not in cache.snapshot(tables.nodes):
-            return False
-        if any(is_waiting(cache, tables, volume[0], one.name) for one in find_users(cache, tables, volume)):
+        if home is None or home.missing is not None or (home.node,) not in cache.snapshot(tables.nodes):
             return False
         lineage, identity = cache.find(tables.lineage, CLUSTER).value, cache.find(tables.identity, CLUSTER).value
         if lineage is not None and len(lineage.writers) > 1:
             return since > lineage.writers[-1].since
         return identity is None or identity.epoch == 1  # `force-leader` and earlier releases' restores note no time
 
-    async def _stop_users(self, stored: Record[VolumeRecord]) -> bool:
-        """Let the services of a volume wait for their data. Return False if an operation works on the volume."""
-        tables, now = self._tables, self._clock.now()
-        users = find_users(self._cache, tables, stored.key)
-        scales = [self._cache.find(tables.scale, *service_key(stored.key[0], one.name)) for one in users]
-        guards = (tables.volumes.compare(stored), *map(tables.scale.compare, scales))
-        writes = [tables.scale.op_put(one.key, waiting_scale(one.value, now)) for one in scales]
-        return not writes or (not stored.value.is_busy(now) and bool(await self._cache.write(tables, guards, writes)))
+    async def _mark_left(self, stored: Record[VolumeRecord]) -> bool:
+        """Mark a volume's data as missing. Return False if an operation works on the volume, or has changed it."""
+        now = self._clock.now()
+        marks = MissingWrites(self._cache, self._tables, stored.key[0], now)
+        marks.guards.append(self._tables.volumes.compare(stored))
+        marks.mark(stored.key, LEFT_NODE)
+        marks.stop_users([stored.key])
+        return not stored.value.is_busy(now) and await marks.commit()

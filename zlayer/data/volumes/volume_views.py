@@ -11,6 +11,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.storage.standbys import StandbyRecord, StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volumes import (
+    DATA_MISSING,
     NODE_REMOVED,
     FormerView,
     VolumeKey,
@@ -124,7 +125,8 @@ class VolumeViews:
             name=volume_name(record.key),
             node=name,
             users=tuple(user.name for user in users),
-            problem=problem,
+            problem=problem or (DATA_MISSING if record.value.missing is not None else ""),
+            missing=record.value.missing,
             services=tuple(services.get((record.key[0], record.key[1]), ())),
             standby=self._describe_standby(record.key),
             formers=tuple(self._describe_formers().get(record.key, ())),

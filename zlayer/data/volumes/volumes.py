@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.data.volumes.removed_nodes import RemovedVolumes
 from zlayer.data.volumes.running_services import RunningServices
 from zlayer.data.volumes.volume_views import VolumeViews
@@ -20,6 +21,7 @@ from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.generations import GenerationReason
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import (
+    DATA_MISSING,
     LASTING,
     MOVE,
     VolumeKey,
@@ -55,6 +57,7 @@ class VolumeLock:
         self.record = record
         self.deadlines = {record.busy_until}  # every `busy_until` that was written, or may have been written
         self.is_removed = False  # set by an operation that removed the data: the volume's record is then deleted, too
+        self.is_filled = False  # set by an operation that wrote the data: the volume no longer counts as missing
         self.is_released = False  # set by `rebind`
         self.event = ""  # recorded for `zlayer events` when the operation is done
 
@@ -107,6 +110,8 @@ class Volumes(VolumeViews):
         try:
             yield lock
             final = None if lock.is_removed else record.unlocked()
+            if final is not None and lock.is_filled:
+                final = msgspec.structs.replace(final, missing=None)
         finally:
             renewing.cancel()
             await asyncio.gather(renewing, return_exceptions=True)
@@ -126,6 +131,7 @@ class Volumes(VolumeViews):
         locking = self.lock(key, activity, node, replaces=replaces, reason="restore" if replaces else "")
         async with self.claims.hold([key], activity), locking as lock:
             yield lock
+            lock.is_filled = replaces
 
     async def rebind(self, locks: Sequence[VolumeLock], node: NodeId, *writes: Operation) -> None:
         """Bind locked volumes to another node and release them, in one transaction with `writes`. Raises ConflictError
@@ -318,8 +324,9 @@ class Volumes(VolumeViews):
     async def release(self, name: str) -> VolumeView:
         """Unbind a volume from its node: the next replica that uses it may go to any node.
 
-        The data stays where it is: on another node, the replica starts with an empty volume. Raises NotFoundError, and
-        ConflictError while a replica uses the volume, or if a lost volume has a copy.
+        The data stays where it is: on another node, the replica starts with an empty volume. Missing data is given up,
+        and the services that waited for it start. Raises NotFoundError, and ConflictError while a replica uses the
+        volume, or if a lost volume has a copy.
         """
         parts = name.strip("/").split("/")
         key: VolumeKey = (parts[0].lower(), *parts[1:])
@@ -333,16 +340,23 @@ class Volumes(VolumeViews):
             view = self._describe_volume(record, self.users(key))
             if record.value.is_busy(self._clock.now()):
                 raise ConflictError(f"volume {name} {record.value.busy}", fix="wait until this has finished")
+            is_lost = view.problem not in ("", DATA_MISSING)
+            given_up = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
+            if record.value.missing is not None:
+                given_up.start_users([key])
             if record.value.node is None:
-                return view
-            if view.users and not view.problem:
+                given_up.unmark(key)
+                if await given_up.commit():
+                    return VolumeView(name=view.name, node="") if given_up.writes else view
+                continue
+            if view.users and not is_lost:
                 raise ConflictError(
                     f"volume {name} is in use",
                     why=f"{', '.join(view.users)} on {view.node} may write to it",
                     fix=_STOP_USERS,
                 )
             if (
-                view.problem
+                is_lost
                 and view.standby is not None
                 and view.standby.copied_at
                 and view.standby.node not in ("", view.node)
@@ -353,7 +367,7 @@ class Volumes(VolumeViews):
                     fix=f"zlayer volume move {name} {view.standby.node} --from-standby; if that node is lost, too: "
                     f"zlayer node rm {view.standby.node} --force",
                 )
-            if view.problem and (standby := self._find_streaming_standby(key)):
+            if is_lost and (standby := self._find_streaming_standby(key)):
                 raise ConflictError(
                     f"volume {name} has a standby on {self._name_of(standby.node)}",
                     why="its service would start without data",
@@ -378,14 +392,19 @@ class Volumes(VolumeViews):
             for former in [] if is_host_folder(key) else [left, *self._formers_of(key)]:
                 only = msgspec.structs.replace(former, is_only_copy=True)
                 writes.append(self._tables.volume_formers.op_put(only.key, only))
-            if await self._cache.write(self._tables, (self._tables.volumes.compare(record),), writes):
+            guards = (self._tables.volumes.compare(record), *given_up.guards)
+            if await self._cache.write(self._tables, guards, [*writes, *given_up.writes]):
                 return VolumeView(name=view.name, node="")
         raise _conflict_error(name)
 
     async def bind_used(self) -> None:
         """Bind released volumes again whose replica continues: its node came back before the replica was replaced."""
         volumes, stats = self._tables.volumes, self._cache.snapshot(self._tables.stats)
-        for stored in [record for record in self._cache.snapshot(volumes).values() if record.value.node is None]:
+        for stored in [
+            record
+            for record in self._cache.snapshot(volumes).values()
+            if record.value.node is None and record.value.missing is None
+        ]:
             for user in self.users(stored.key):
                 if user.desired == "running" and (user.node,) in stats:
                     bound = msgspec.structs.replace(stored.value, node=user.node, at=self._clock.now())

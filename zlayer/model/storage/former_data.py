@@ -48,6 +48,11 @@ class FormerRecord(msgspec.Struct, frozen=True, kw_only=True):
         """The record's key."""
         return (self.volume[0], self.node, self.id, *self.volume[1:])
 
+    @property
+    def is_foreign_folder(self) -> bool:
+        """Whether the volume's folder still has this data of another branch."""
+        return bool(self.pending) and self.why == OTHER_BRANCH
+
     def command(self, node: str) -> str:
         """Return the command that brings it back. `node`: the name of its node."""
         return f"zlayer volume move {volume_name(self.volume)} {node} --former {self.id}"

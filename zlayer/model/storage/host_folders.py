@@ -1,8 +1,8 @@
 """Folders of a node in which services keep data. They belong to the machine, so a restore never renames one.
 
 In a backup and in a restored copy, such a folder has the name of a volume (`folder_name`). In calls to its node, it has
-a key that contains its path (`folder_key`). A record with that key exists while a restore has locked the folder, after
-the recovery of a removed node's folder in a cluster, and after a restore by zlayer 0.2.0.
+a key that contains its path (`folder_key`). A record with that key exists while the folder's data is missing, while a
+restore has locked it, after the recovery of a removed node's folder in a cluster, and after a restore by zlayer 0.2.0.
 """
 
 import re

@@ -7,8 +7,9 @@ import msgspec
 
 from zlayer.model.storage.data import RestoreRecord
 from zlayer.model.storage.major_upgrades import UPGRADING, UpgradeRecord
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
 from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import LASTING, ClaimRecord, VolumeRecord, volume_name
+from zlayer.model.storage.volumes import DATA_MISSING, LASTING, ClaimRecord, VolumeRecord, volume_name
 
 RESTORING = "is being restored"  # what claimed and locked volumes are reported to do
 _WAIT = "wait until this has finished"
@@ -31,7 +32,7 @@ class VolumeFacts(msgspec.Struct, frozen=True, kw_only=True):
 class VolumeOperation(msgspec.Struct, frozen=True, kw_only=True):
     """What works on a volume."""
 
-    kind: Literal["claim", "move", "upgrade", "restore", "lock"]
+    kind: Literal["claim", "move", "upgrade", "restore", "lock", "missing"]
     activity: str  # completes "volume shop/data …"
     fix: str = _WAIT
     # False: an operator may still undo a restore, or give up the data of a lost node
@@ -82,3 +83,5 @@ def _find_operations(volume: VolumeFacts, now: float, own: str) -> Iterator[Volu
             refuses_others=record.holder in LASTING,
             closed_by=record.busy,
         )
+    if record is not None and record.missing is not None:  # the last, so that it hides no real operation
+        yield VolumeOperation(kind="missing", activity=DATA_MISSING, fix=RESTORE_ALL, closed_by=DATA_MISSING)

@@ -37,7 +37,11 @@ _EARLIER_LOCKS = {TAKEN_OVER: TAKEOVER, RETURNING: RETURN}
 MOVE = "move"  # `VolumeRecord.claim` of a lock that the record of a move holds
 CLAIM_S = 60.0  # a claim that is not renewed for so long has ended: its holder was killed
 NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
+DATA_MISSING = "lacks its data"  # the same, and what the scheduler reports
 UNCONFIRMED = "its node waits for `zlayer node confirm`"  # the same, only together with the usage
+# `MissingMark.cause`, like NODE_REMOVED
+STATE_RESTORED = "the cluster's state was restored without it"
+LEFT_NODE = "it has left the node that the restored state names"
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
 
@@ -49,6 +53,14 @@ class SeedMark(msgspec.Struct, frozen=True, kw_only=True):
     made_at: float  # of the backup
     state: Literal["unfinished", "seed", "copy"] = "unfinished"  # copy: for a preview that is not deployed yet
     withheld: str = ""  # why previews do not get this volume of a seed, which then has no files
+
+
+class MissingMark(msgspec.Struct, frozen=True, kw_only=True):
+    """Marks a volume that had data, and lacks it now. No replica or run is placed on it until a restore, a takeover or
+    a former copy fills it, or an operator gives the data up."""
+
+    at: float  # Unix seconds
+    cause: str
 
 
 class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +80,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     seed: SeedMark | None = None
     claim: str = ""  # ID of the claim whose operation has the lock, or MOVE, or one of LASTING; `busy` is only shown
     generation: Generation = Generation()
+    missing: MissingMark | None = None
 
     @property
     def holder(self) -> str:
@@ -158,6 +171,8 @@ class VolumeView(msgspec.Struct, frozen=True, kw_only=True):
     standby: VolumeStandbyView | None = None
     formers: tuple[FormerView, ...] = ()  # the newest first
     activity: str = ""  # the running operation, such as "is being restored"; replicas may use the volume meanwhile
+    missing: MissingMark | None = None  # its data is missing, so its services wait
+    warnings: tuple[str, ...] = ()  # only in the answer to a release
 
 
 class VolumeRelease(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

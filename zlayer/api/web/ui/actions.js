@@ -110,7 +110,8 @@ export function scale(live, one) {
 export function stopOrStart(live, one) {
   const name = nameOf(one);
   if (one.status === "stopped") {
-    return button(live, "operator", "Start", name, `${name} starts`, () => send("POST", ofService(one, "start")));
+    const done = (started) => (started.warnings?.length ? started.warnings.join(". ") : `${name} starts`);
+    return button(live, "operator", "Start", name, done, () => send("POST", ofService(one, "start")));
   }
   const ask = { title: `Stop ${name}?`, text: "Its requests get status 503 until you start it.", button: "Stop" };
   const run = () => send("POST", ofService(one, "scale"), { replicas: 0 });

@@ -1,0 +1,154 @@
+"""Collects the facts for `recovery_plan_core`, and names what an operator gives up by a start or a release."""
+
+from collections.abc import Callable, Mapping, Sequence
+
+from zlayer.control.admission.missing_data import list_missing
+from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.later_backups import LaterBackups
+from zlayer.data.backups.recovery_plan_core import LostVolume, Offer, choose_source, describe_offer, plan_recovery
+from zlayer.data.backups.restored_starts import read_offers
+from zlayer.data.continuous.continuous_backups import ContinuousBackups
+from zlayer.data.volumes.lost_data import MissingData, is_waiting
+from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
+from zlayer.model.deployment import Deployment
+from zlayer.model.ids import NodeId
+from zlayer.model.storage.data import is_temporary
+from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
+from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, select_mounted
+from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.model.storage.volumes import VolumeKey, VolumeRecord
+from zlayer.store import Tables, WatchCache
+
+
+class RecoveryPlans:
+    """Plans recoveries. Methods may raise StoreError."""
+
+    def __init__(
+        self,
+        tables: Tables,
+        cache: WatchCache,
+        backups: DataBackups,
+        later_backups: LaterBackups,
+        continuous: ContinuousBackups,
+        missing: MissingData,
+    ) -> None:
+        self._tables, self._cache, self._missing = tables, cache, missing
+        self._backups, self._later_backups, self._continuous = backups, later_backups, continuous
+
+    async def plan(self, is_visible: Callable[[str], bool]) -> RecoveryPlan:
+        """Return the plan for the visible deployments. Reads the targets of those that lack data."""
+        steps: list[RecoveryStep] = []
+        warnings: list[str] = []
+        for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
+            spec = stored.value.spec
+            if stored.value.deleting or is_temporary(spec) or not is_visible(spec.name) or not self._plan_steps(spec):
+                continue
+            await self._missing.update(spec.name)
+            if not spec.branch and not await self._read_targets(spec.name):
+                warnings.append(f"a target may have newer backups of {spec.name}: it cannot be read")
+            steps += self._plan_steps(spec)
+        return RecoveryPlan(steps=tuple(steps), warnings=tuple(warnings))
+
+    async def check_start(self, deployment: str, service: str, *, accepts_losses: bool) -> tuple[str, ...]:
+        """Return a warning for each volume whose missing data a start of the service gives up. Unless
+        `accepts_losses`, raise LossNotConfirmedError if a backup or a copy has such data, or may have it."""
+        cache, tables = self._cache, self._tables
+        deployed = cache.find(tables.deployments, deployment.lower()).value
+        if deployed is None or (spec := deployed.spec.services.get(service)) is None:
+            return ()
+        if not (is_waiting(cache, tables, deployment, service) or list_missing(cache, tables, deployment)):
+            return ()
+        unknown = await self._missing.update(deployment)
+        if not (keys := select_mounted(spec, {*list_missing(cache, tables, deployment), *unknown})):
+            return ()
+        is_read = bool(deployed.spec.branch) or await self._read_targets(deployment)
+        name, offers = f"{deployed.spec.name}/{service}", self._read_offers(deployed.spec)
+        volumes = [choose_source(deployed.spec.name, self._describe_volume(key), offers) for key in keys]
+        otherwise = "it has no backup or copy" if is_read else "a target that cannot be read may have a backup"
+        places = {one.name: f"its data is in {one.origin}" if one.origin else otherwise for one in volumes}
+        if not accepts_losses and (not is_read or any(volume.origin for volume in volumes)):
+            command = next((volume.command for volume in volumes if volume.command), RESTORE_ALL)
+            raise LossNotConfirmedError(
+                f"{name} would start without its data",
+                why="; ".join(f"{volume} is empty, and {place}" for volume, place in places.items()),
+                fix=f"{command}; to start without that data: zlayer start {name} --yes",
+            )
+        return tuple(f"{name} starts without the data of {volume}: {place}" for volume, place in places.items())
+
+    def name_backup(self, key: VolumeKey) -> str:
+        """Return the backup that has a volume's data, and the command that restores it; empty: none is known."""
+        deployed = self._cache.find(self._tables.deployments, key[0]).value
+        if deployed is None or (offer := self._read_offers(deployed.spec).get(key[1])) is None:
+            return ""
+        name = deployed.spec.name
+        option = f" --from {name}/{offer.maker}" if offer.is_inherited else ""
+        command = f"zlayer restore {name}/{offer.spec.name}{option}"
+        return f"its data is in {describe_offer(name, offer)}. When the service runs, restore it: {command}"
+
+    def _plan_steps(self, spec: Deployment) -> Sequence[RecoveryStep]:
+        cache, tables = self._cache, self._tables
+        waiting = [name for name in spec.services if is_waiting(cache, tables, spec.key, name)]
+        lost = [self._describe_volume(key) for key in self._index_lost().get(spec.key, ())]
+        return plan_recovery(spec, waiting, lost, self._read_offers(spec)) if waiting or lost else ()
+
+    def _index_lost(self) -> Mapping[str, Sequence[VolumeKey]]:
+        """Return, by deployment, the marked volumes, and those whose node does not report."""
+        cache, tables = self._cache, self._tables
+
+        def index(_: object) -> Mapping[str, Sequence[VolumeKey]]:
+            lost: dict[str, list[VolumeKey]] = {}
+            for key, stored in sorted(cache.snapshot(tables.volumes).items()):
+                node = stored.value.node
+                if stored.value.missing or (node is not None and (node,) not in cache.snapshot(tables.stats)):
+                    lost.setdefault(key[0], []).append(key)
+            return lost
+
+        return cache.memoize("lost volumes", (tables.volumes, tables.stats), index)
+
+    def _read_offers(self, spec: Deployment) -> Mapping[str, Offer]:
+        return read_offers(self._backups, spec)
+
+    async def _read_targets(self, deployment: str) -> bool:
+        """Add the backups that the restored state does not know. Return whether all targets were read."""
+        try:
+            _, unread = await self._later_backups.search(deployment)
+            return not await self._continuous.refresh(deployment) and not unread
+        except StoreError:
+            raise
+        except ZlayerError:  # the restore reports the cause
+            return False
+
+    def _describe_volume(self, key: VolumeKey) -> LostVolume:
+        cache, tables = self._cache, self._tables
+        home = (cache.find(tables.volumes, *key).value or VolumeRecord(node=None)).node
+        standby = self._find_standby(key)
+        copies = (stored.value for stored in cache.snapshot(tables.volume_copies).values())
+        formers = (stored.value for stored in cache.snapshot(tables.volume_formers).values())
+        strays = [one for one in formers if one.volume == key and one.why in MAY_BE_NEWER and not one.is_ordered]
+        stray = min(strays, key=lambda one: rank_stray(one.why, one.at), default=None)
+        return LostVolume(
+            key=key,
+            has_node=bool(self._name_node(home)) or (home is None and is_host_folder(key)),
+            silent_node="" if (home,) in cache.snapshot(tables.stats) else self._name_node(home),
+            standby_node=self._name_node(standby.node) if standby is not None else "",
+            is_standby_current=standby is not None and (standby.is_heir or standby.state in TAKING_OVER),
+            copy_node=next((self._name_node(one.target) for one in copies if one.copied_at and key in one.volumes), ""),
+            stray_node=self._name_node(stray.node) if stray is not None else "",
+            stray_command=stray.command(self._name_node(stray.node)) if stray is not None else "",
+        )
+
+    def _find_standby(self, key: VolumeKey) -> StandbyRecord | None:
+        volumes = self._cache.snapshot(self._tables.volumes)
+        for (deployment, _), stored in self._cache.snapshot(self._tables.standbys).items():
+            standby = stored.value
+            has_data = bool(standby.build) and (standby.has_data or standby.state in TAKING_OVER)
+            if deployment == key[0] and has_data and (standby.copy.lower(), *key[1:]) in volumes:
+                return standby
+        return None
+
+    def _name_node(self, node: NodeId | None) -> str:
+        """Return a node's name; empty: it was removed."""
+        record = self._cache.find(self._tables.nodes, node or "").value
+        return record.name if record is not None else ""

@@ -1,0 +1,75 @@
+"""The plan of `zlayer restore --all`: where each missing volume gets its data, and in which order services start."""
+
+from collections.abc import Iterable
+from graphlib import TopologicalSorter
+from typing import Literal
+
+import msgspec
+
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.storage.host_folders import saved_volume_names
+from zlayer.model.storage.written_data import find_database
+
+SourceKind = Literal["standby", "regular copy", "stray copy", "backup", "none"]
+
+
+class PlannedVolume(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume or bind mount whose data is missing, and its source."""
+
+    name: str  # "volume shop/data", or "bind mount /srv/media"
+    source: SourceKind
+    origin: str = ""  # such as "backup tqh4g2 of shop/db"; empty: there is no source
+    command: str = ""  # takes a copy, which only an operator may decide; empty: `zlayer restore --all` needs none
+
+
+class RecoveryStep(msgspec.Struct, frozen=True, kw_only=True):
+    """What one service needs."""
+
+    deployment: str
+    service: str
+    # start: its volumes have data after the earlier steps. refuse: see `problem`. skip: a preview has no backups
+    action: Literal["restore", "start", "refuse", "skip"]
+    volumes: tuple[PlannedVolume, ...] = ()  # the missing ones that it mounts
+    lost_volume: str = ""  # the name of a volume without a node; `restore/prepare` chooses another node
+    has_standby: bool = False  # which may take over, so that no restore is needed
+    problem: str = ""
+    fix: str = ""
+
+
+class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer of `POST /api/v1/recovery-plan`."""
+
+    steps: tuple[RecoveryStep, ...] = ()  # in their order
+    warnings: tuple[str, ...] = ()
+
+
+def order_services(spec: Deployment, names: Iterable[str]) -> list[Service]:
+    """Return the services in the order of their recovery: databases whose volumes others mount, then each service after
+    its dependencies, and last those that only read."""
+    needs = {name: [one.service for one in service.depends] for name, service in spec.services.items()}
+    places = {name: at for at, name in enumerate(TopologicalSorter(needs).static_order())}
+
+    def rank(service: Service) -> tuple[bool, bool, int]:
+        return not _is_shared_database(service, spec), not saved_volume_names(service), places[service.name]
+
+    return sorted((spec.services[name] for name in names), key=rank)
+
+
+def refuse_silent(deployment: str, service: str, node: str) -> RecoveryStep:
+    """Return the step of a service whose volume is on a node that does not report."""
+    return RecoveryStep(
+        deployment=deployment,
+        service=service,
+        action="refuse",
+        problem=f"its volume is on {node}, which does not report, but may still serve",
+        fix="start the machine, and type there if it asks for that: zlayer node confirm; if it is lost for good: "
+        f"zlayer node rm {node} --force. Then repeat this",
+    )
+
+
+def _is_shared_database(service: Service, spec: Deployment) -> bool:
+    """Return whether other services mount a volume that must come from this service's backup."""
+    others = (other for other in spec.services.values() if other is not service)
+    mounted = {volume.name or volume.host for other in others for volume in other.volumes}
+    written = {volume.name or volume.host for volume in service.volumes if not volume.read_only} - {None}
+    return find_database(service) is not None and bool(written & mounted)
