@@ -4,6 +4,7 @@ import argparse
 import itertools
 import logging
 import sys
+import time
 import traceback
 from concurrent.futures import ProcessPoolExecutor
 
@@ -28,11 +29,13 @@ def run_simulated(seed: int) -> bool:
 def run_real(seed: int) -> bool:
     from histories.real import run_on_nodes
 
+    began_at = time.monotonic()
     try:
         violation, log = run_on_nodes(make_history(seed), method_of(seed))
     except Exception:  # counts as a violation, and the other histories go on
         violation, log = "the run failed", [traceback.format_exc()]
-    print(f"seed {seed}: {violation or 'no violation'}", *log, sep="\n    ", flush=True)
+    minutes = (time.monotonic() - began_at) / 60
+    print(f"seed {seed}, {minutes:.1f} minutes: {violation or 'no violation'}", *log, sep="\n    ", flush=True)
     return not violation
 
 

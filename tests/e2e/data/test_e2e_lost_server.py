@@ -1,7 +1,12 @@
 """A server is lost with its disk. A new machine gets everything back from the target and the recovery key."""
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 from rig.data.postgres import write_postgres_image
+from rig.earlier_release import unpack_source
 from rig.instance import Instance
 from rig.specs import deployment, service
 
@@ -10,6 +15,79 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 def sql(node: Instance, text: str) -> str:
     return node.zlayer("exec", "shop/db", "--", "psql", "-qtAc", text, check=False).stdout.strip()
+
+
+def lose_server_with_files(node: Instance) -> dict[str, object]:
+    """Back up a volume and a bind mount, and restore only the state on an empty machine. Return the service."""
+    target, key, uploads = node.base / "offsite", node.base / "key", node.base / "uploads"
+    node.stop_server()
+    node.config.mkdir(exist_ok=True)
+    with (node.config / "config.yaml").open("a") as settings:
+        settings.write(f"\nallow_host_path: [{uploads}]\n")
+    uploads.mkdir()
+    node.start()
+    node.zlayer("backup", "target", "add", "offsite", str(target))
+    volumes = [{"name": "data", "target": "/data"}, {"host": str(uploads), "target": "/uploads"}]
+    web = service("web:v1", volumes=volumes, update={"min_healthy_time": "0s"}, backup={"schedule": "never"})
+    node.deploy(deployment("shop", web=web))
+    for note in list_notes(node):
+        note.write_text("paid")
+    key.write_text(node.zlayer("backup", "key").stdout)
+    node.zlayer("backup", "create", "shop/web")
+    node.stop_server()
+    node.uninstall()
+    (uploads / "note").unlink()
+    folders = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
+    node.zlayer("backup", "restore", "--from", str(target), "--key-file", str(key), *folders)
+    node.start()
+    return web
+
+
+def list_notes(node: Instance) -> list[Path]:
+    return [node.data / "volumes/shop/data/note", node.base / "uploads/note"]
+
+
+def test_no_command_starts_a_service_without_the_data_of_its_backup(node: Instance) -> None:
+    web = lose_server_with_files(node)
+    assert "try: zlayer restore --all" in node.zlayer("why", "shop/web", check=False).stdout
+    for command in (("scale", "shop/web", "1"), ("start", "shop")):
+        refused = node.zlayer(*command, check=False)
+        assert (refused.returncode, "zlayer restore --all" in refused.stderr) == (1, True), refused.stderr
+    assert "zlayer start shop/web --yes" in refused.stderr
+    node.zlayer("down", "shop", "--yes")
+    renamed = node.zlayer("deploy", str(node.spec_file(deployment("shop", site=web))), check=False)
+    assert (renamed.returncode, "zlayer restore --all" in renamed.stderr) == (1, True), renamed.stderr
+
+    restored = node.zlayer("restore", "--all", timeout_s=200)
+    print(restored.stderr, restored.stdout)
+    assert "plan: volume shop/data from backup" in restored.stderr
+    assert ([note.read_text() for note in list_notes(node)], node.try_get("/")) == (["paid"] * 2, 200)
+    assert [volume["name"] for volume in node.json("volume", "ls") if volume["missing"]] == []
+
+
+@pytest.mark.long
+def test_a_confirmed_start_gives_the_data_up_and_names_its_backup(node: Instance) -> None:
+    lose_server_with_files(node)
+    started = node.zlayer("start", "shop/web", "--yes")
+    assert "starts without the data of volume shop/data: its data is in backup" in started.stderr
+    assert node.try_get("/") == 200
+    assert not any(note.exists() for note in list_notes(node))
+
+
+@pytest.mark.long
+def test_the_client_of_the_last_release_recovers_a_new_server(node: Instance, tmp_path: Path) -> None:
+    lose_server_with_files(node)
+    unpack_source(tmp_path, "b7a8672b")
+    client = [sys.executable, "-m", "zlayer", "--socket", str(node.socket)]
+
+    def run(*words: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([*client, *words], cwd=tmp_path, capture_output=True, text=True, timeout=200, check=False)
+
+    assert "0.5.0" in run("--version").stdout
+    assert run("start", "shop/web").returncode == 1
+    restored = run("restore", "--all")
+    assert (restored.returncode, "shop/web runs with the data of" in restored.stdout) == (0, True), restored.stderr
+    assert [note.read_text() for note in list_notes(node)] == ["paid"] * 2
 
 
 @pytest.mark.long

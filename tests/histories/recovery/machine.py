@@ -167,7 +167,7 @@ class Machine(Node):
                 volume = FILES.get(work.request.spec.name, ("shop", "data"))
                 folder = self._find_replica(work).folder if work.place.allocation else self._find(volume)
                 answer = await self.data.save(folder, work.request)
-            case "RestoreData":
+            case "RestoreData" | "RestoreOtherData":
                 await self.data.open_repository(work.request.repository)
                 saved = await self._read(work.request.repository, work.request.backup.parts[0].snapshot, "data")
                 self._find_replica(work).folder.rows, answer = saved.rows, "1 table"

@@ -90,9 +90,9 @@ def test_a_random_history_draws_only_possible_steps() -> None:
     assert (violation, len(done)) == ("", len(history.steps))
 
 
-def play(steps: Callable[[Story], Awaitable[None]], *, is_continuous: bool = False) -> None:
+def play(steps: Callable[[Story], Awaitable[None]], *, is_continuous: bool = False, app: tuple[str, ...] = ()) -> None:
     async def begin_and_play() -> None:
-        story = Story(buckets, Path(folder), is_continuous=is_continuous)
+        story = Story(buckets, Path(folder), is_continuous=is_continuous, app=app)
         await story.begin()
         await steps(story)
 

@@ -1,4 +1,4 @@
-"""`zlayer restore --all` with previews, standbys and data that the state did not know."""
+"""`zlayer restore --all` with previews, standbys and data that the state did not know, on a server of 0.5.0."""
 
 from types import SimpleNamespace
 
@@ -6,6 +6,7 @@ import pytest
 
 from zlayer.cli.storage import data_backup
 from zlayer.cli.storage.restore_all import restore_all
+from zlayer.client.api_client import ApiError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataBackup
 from zlayer.model.storage.former_data import STRAY
@@ -15,12 +16,19 @@ from zlayer.model.storage.volumes import UNCONFIRMED, FormerView, VolumeView
 SPEC = b"version: v1\ndeployment: shop\nservices: {db: {postgres: 17, standby: {}}}"
 
 
+def answer_as_before(_method: str, path: str, **_: object) -> bytes:
+    if path.endswith("/recovery-plan"):
+        raise ApiError(404, {"type": "urn:zlayer:problem:http-404"})
+    return {"refresh": b"{}", "spec": SPEC}[path.rpartition("/")[2]]
+
+
 def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[str]) -> None:
     progress = SimpleNamespace(services=[SimpleNamespace(name="db", scale=SimpleNamespace(reason=WITHOUT_DATA))])
     client = SimpleNamespace(
         deployments=lambda: [SimpleNamespace(name="shop-preview-a", environment="preview")],
         get=lambda path, _: progress if path.endswith("/status") else [],
         nodes=list,
+        raw=answer_as_before,
     )
     assert restore_all(client)
     assert "zlayer ship --preview" in capsys.readouterr().err
@@ -28,7 +36,8 @@ def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[
 
 def test_a_worker_without_volumes_that_follows_the_former_state_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     worker = SimpleNamespace(name="n2", state="behind")
-    assert restore_all(SimpleNamespace(deployments=list, get=lambda *_: [], nodes=lambda: [worker]))
+    client = SimpleNamespace(deployments=list, get=lambda *_: [], nodes=lambda: [worker], raw=answer_as_before)
+    assert restore_all(client)
     assert "type there: zlayer node confirm" in capsys.readouterr().err
 
 
@@ -47,7 +56,7 @@ def test_no_backup_replaces_what_a_silent_standby_has(
     client = SimpleNamespace(
         deployments=lambda: [SimpleNamespace(name="shop", environment="")],
         get=lambda path, _: answers[path.rpartition("/")[2].partition("?")[0]],
-        raw=lambda _, path, **__: {"refresh": b"{}", "spec": SPEC}[path.rpartition("/")[2]],
+        raw=answer_as_before,
         nodes=lambda: [SimpleNamespace(name="n2", state="unknown")],
     )
     assert not restore_all(client)

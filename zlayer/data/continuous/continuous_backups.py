@@ -132,6 +132,8 @@ class ContinuousBackups:
             if spec is not None and not is_running:  # a restored state may be older than the service's first upload
                 wanted, policy = self._backups.targets_of(*key), continuous_policy(spec)
                 await self._change(key, partial(with_targets, wanted=wanted, existing=existing, policy=policy))
+                if (database := find_database(spec)) is not None:  # finds the histories from before a rename
+                    await self._change(key, partial(msgspec.structs.replace, volume=database.volume))
             for known in self._backups.find_changes(*key).targets:
                 if known.target in existing and target in ("", known.target) and not (known.is_active and is_running):
                     try:

@@ -1,0 +1,168 @@
+"""No command starts a service without its data, unless it says so."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from histories.recovery.apps import WHOLE_APP, read_files
+from histories.recovery.hurry import PAUSE_S
+from histories.recovery.machine import FILES, WRITERS
+from histories.recovery.site import Site
+from histories.recovery.story import CATCH_UP_S, Story, read_rows, restore_all
+from histories.recovery.test_recovery import play
+from histories.routes import call_route
+from histories.rules import ViolationError
+from histories.simulated_nodes import Folder
+from histories.simulated_server import DATA
+from zlayer.control.admission.missing_data import list_missing
+from zlayer.errors import ConflictError, LossNotConfirmedError
+from zlayer.model.records import ScaleRecord
+from zlayer.model.storage.data import DataRestoreRequest
+
+FIRST_ROWS = (["follow why shop/db"], ["scale shop/db 1"], ["down and deploy"])
+
+
+async def lose_server(story: Story) -> Site:
+    await story.site.stop()
+    site = await story.restore_state(story.new_machine())
+    await asyncio.sleep(PAUSE_S)
+    return site
+
+
+def list_marked(site: Site) -> set[tuple[str, ...]]:
+    return set(list_missing(site.cache, site.tables, "shop"))
+
+
+async def store_as_before(site: Site) -> None:
+    """Leave the waits as 0.5.0 stores them, in one transaction."""
+    tables, replace = site.tables, msgspec.structs.replace
+    writes = [tables.scale.op_put(one.key, replace(one.value, has_marks=False)) for one in await tables.scale.all()]
+    for one in await tables.volumes.all():
+        unmarked = tables.volumes.op_put(one.key, replace(one.value, missing=None))
+        writes.append(unmarked if one.value.node else tables.volumes.op_delete(one.key))
+    await site.cache.write(tables, (), writes)
+
+
+def test_no_hurried_command_hides_the_data_of_a_whole_app() -> None:
+    steps = [
+        *("scale shop/db 1", "start shop/db", "start shop/uploads", "start shop/report", "job run shop/report"),
+        *("restart shop", "deploy", "rollout undo shop", "add a writer", "down and deploy", "follow status"),
+    ]
+    play(lambda story: story.hurried_recovery(steps), app=WHOLE_APP)
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+def test_a_renamed_database_waits_and_gets_the_newest_data_of_its_former_name(is_continuous: bool) -> None:
+    async def steps(story: Story) -> None:
+        if is_continuous:
+            story.site.write()
+            await asyncio.sleep(CATCH_UP_S)
+            story.saved = await read_rows(story.site)
+        await story.hurried_recovery(["rename the database", "scale shop/main 1", "follow why shop/main"])
+
+    play(steps, is_continuous=is_continuous)
+
+
+def test_the_advice_for_a_removed_node_restores_the_backup() -> None:
+    play(lambda story: story.lose_worker(["follow why shop/db"]))
+
+
+@pytest.mark.parametrize("steps", FIRST_ROWS, ids=" ".join)
+def test_the_search_finds_an_empty_start_without_the_marks(monkeypatch: pytest.MonkeyPatch, steps: list[str]) -> None:
+    monkeypatch.setattr("zlayer.data.state.adapt_state._mark_missing", lambda *_, **__: asyncio.sleep(0, []))
+    monkeypatch.setattr("zlayer.control.status.why_core.waits_for_data", lambda _: False)
+    with pytest.raises(ViolationError, match="runs without the rows"):
+        play(lambda story: story.hurried_recovery(steps))
+
+
+def test_scale_and_start_name_the_recovery_and_a_confirmed_start_names_the_backup() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        with pytest.raises(ConflictError, match=r"volume shop/data lacks its data.*zlayer restore --all"):
+            await site.control.run("scale shop/db 1")
+        with pytest.raises(LossNotConfirmedError, match=r"backup \w+ of shop/db.*zlayer start shop/db --yes"):
+            await site.control.run("start shop/db")
+        (warning,) = (await site.control.run("start shop/db --yes")).warnings
+        assert "without the data of volume shop/data: its data is in backup" in warning
+        assert (await read_rows(site), list_marked(site)) == (set(), set())
+
+    play(steps)
+
+
+def test_a_start_needs_a_confirmation_while_a_target_is_unreadable_and_none_without_a_target() -> None:
+    async def steps(story: Story) -> None:
+        site, (target,) = await lose_server(story), story.targets
+        story.buckets.repositories.clear()
+        await site.cache.write(
+            site.tables, (), [site.tables.data_backups.op_delete(one.key) for one in await site.tables.data_backups.all()]
+        )
+        with pytest.raises(LossNotConfirmedError, match="cannot be read may have a backup"):
+            await site.control.run("start shop/db")
+        await site.control.run(f"backup target rm {target}")
+        (warning,) = (await site.control.run("start shop/db")).warnings
+        assert (warning.endswith("it has no backup or copy"), await read_rows(site)) == (True, set())
+
+    play(steps)
+
+
+def test_a_release_gives_the_data_up_and_names_the_backup() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        (warning,) = (await site.control.run("volume release shop/data")).warnings
+        assert warning.endswith("restore it: zlayer restore shop/db")
+        assert await read_rows(site) == set()
+
+    play(steps)
+
+
+def test_a_wait_of_the_last_release_is_converted_only_for_empty_volumes() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        site.machine.folders[FILES["app"], ""] = Folder(rows={7}, system_id=1)
+        await store_as_before(site)
+        with pytest.raises(ConflictError, match="waits for the data"):
+            await site.control.admission.scale("shop", "db", 1)
+        await asyncio.sleep(PAUSE_S)
+        assert list_marked(site) == {DATA, FILES["report"], FILES["uploads"]}
+        assert "shop/app was not restored, because its volumes have files" in await restore_all(site)
+        assert (await read_rows(site), read_files(site)) == (story.saved, story.saved_files | {FILES["app"]: {7}})
+
+    play(steps, app=WHOLE_APP)
+
+
+def test_an_outdated_mark_never_lets_a_recovery_replace_files() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        site.machine.folders[DATA, ""] = Folder(rows={7}, system_id=1)
+        await site.control.call("restore_data", "shop", "db", DataRestoreRequest(is_beside=False))  # as 0.5.0 does
+        assert (await read_rows(site), list_marked(site)) == ({7}, set())
+
+    play(steps)
+
+
+def test_a_service_that_a_server_of_the_last_release_has_scaled_gets_no_node_and_waits_again() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        await site.tables.scale.put(("shop", "db"), ScaleRecord(wanted=1, by="operator", reason="", at=1.0))
+        await asyncio.sleep(PAUSE_S)
+        assert (DATA, "") not in site.machine.folders
+        assert site.control.problems.list().problems[0].command == "zlayer restore --all"
+        await restore_all(site)
+        assert await read_rows(site) == story.saved
+
+    play(steps)
+
+
+def test_the_plan_has_a_source_for_each_volume_and_the_command_prints_it() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        plan = await call_route(site.control.deps, "POST", "/api/v1/recovery-plan")
+        assert {step.service for step in plan.steps} == {"db", *WRITERS}
+        printed = await restore_all(site)
+        assert [line.split()[2] for line in printed.splitlines() if line.startswith("plan:")] == [
+            *dict.fromkeys(step.volumes[0].name.split()[1] for step in plan.steps)
+        ]
+        assert ("(3 of 3)" in printed, "warning" in printed, list_marked(site)) == (True, False, set())
+
+    play(steps, app=WRITERS)
