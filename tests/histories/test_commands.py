@@ -59,7 +59,9 @@ EXEMPT = {
         "POST /api/v1/nodes/{node}/undrain",
     ],
     "changes only where new replicas go": ["POST /api/v1/nodes/{node}/cordon", "POST /api/v1/nodes/{node}/labels"],
-    "is served by a node's own agent": [f"POST /api/v1/node/{name}" for name in ("confirm", "drain", "undrain", "labels")],
+    "is served by a node's own agent": [
+        f"POST /api/v1/node/{name}" for name in ("confirm", "drain", "undrain", "labels")
+    ],
 }
 
 
@@ -70,7 +72,9 @@ def test_each_route_that_changes_a_deployment_volume_node_or_backup_is_a_step_or
 
 
 def test_advice_is_read_in_its_order_without_commands_that_only_show() -> None:
-    advice = "zlayer logs shop/db; or: zlayer node rm node-2 --force, and then: zlayer restore --all; zlayer restore, or"
+    advice = (
+        "zlayer logs shop/db; or: zlayer node rm node-2 --force, and then: zlayer restore --all; zlayer restore, or"
+    )
     assert list_advised(advice, "shop/db") == ["node rm node-2 --force", "restore --all", "restore shop/db"]
 
 

@@ -61,6 +61,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             continuous=None,
             moments=None,
             recoveries=None,
+            recovery_plans=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():

@@ -95,7 +95,9 @@ def test_a_start_needs_a_confirmation_while_a_target_is_unreadable_and_none_with
         site, (target,) = await lose_server(story), story.targets
         story.buckets.repositories.clear()
         await site.cache.write(
-            site.tables, (), [site.tables.data_backups.op_delete(one.key) for one in await site.tables.data_backups.all()]
+            site.tables,
+            (),
+            [site.tables.data_backups.op_delete(one.key) for one in await site.tables.data_backups.all()],
         )
         with pytest.raises(LossNotConfirmedError, match="cannot be read may have a backup"):
             await site.control.run("start shop/db")

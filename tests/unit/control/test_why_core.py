@@ -199,17 +199,19 @@ def test_a_replica_without_a_log_is_named_with_the_command_that_starts_another()
 
 
 RELEASE = "zlayer volume release shop/data (the next replica starts without its data)"
+RESTORE = f"zlayer restore --all; without a backup: {RELEASE}"
+BRING_BACK = "bring that node back; if it is lost for good, remove it, and then: zlayer restore --all"
 
 
 @pytest.mark.parametrize(
     ("unplaced", "cause", "fix"),
     [
-        ("n1: has not reported for long", "n1: has not reported for long", f"bring that node back, or: {RELEASE}"),
+        ("n1: has not reported for long", "n1: has not reported for long", BRING_BACK),
         ("n1: is drained, until: zlayer node undrain", "n1: is drained", "zlayer node undrain n1"),
         ("n1: is cordoned; to end that: zlayer node undrain n1", "n1: is cordoned", "zlayer node undrain n1"),
         ("n1, which is drained; to undo: zlayer node undrain n1", "n1, which is drained", "zlayer node undrain n1"),
-        ("n13304beb3ea7: there is no such node (zlayer volume release)", "a node that was removed", RELEASE),
-        ("a node that was removed", "a node that was removed", RELEASE),
+        ("n13304beb3ea7: there is no such node (zlayer volume release)", "a node that was removed", RESTORE),
+        ("a node that was removed", "a node that was removed", RESTORE),
     ],
 )
 def test_a_replica_waits_for_the_node_that_has_its_data(unplaced: str, cause: str, fix: str) -> None:
