@@ -336,7 +336,7 @@ def _table(data: list[VolumeView]) -> Rows:
     return head, [
         (
             volume.name,
-            _node_name(volume) or "(released)",
+            _node_name(volume) or ("-" if volume.missing else "(released)"),
             *_used_and_total(volume),
             ", ".join(map(slashed_name, volume.users)) or "-",
             *((_describe_standby(volume),) if has_standby else ()),
@@ -382,7 +382,7 @@ def _used_and_total(volume: VolumeView) -> tuple[str, str]:
 def _details_table(volume: VolumeView) -> Rows:
     used, total = _used_and_total(volume)
     rows = [
-        ("node", _node_name(volume) or "none: it was released"),
+        ("node", _node_name(volume) or ("none" if volume.missing else "none: it was released")),
         ("folder", volume.use.folder if volume.use is not None else "-"),
         ("size", used if total == "-" else f"{used} of {total}"),
         ("mounted by", ", ".join(volume.services) or "no deployed service"),
