@@ -271,6 +271,8 @@ class Story:
 
     async def lose_worker(self, steps: Sequence[str] = ()) -> None:
         """Lose the database's node, and type commands in a hurry."""
+        if self.is_forked:  # `restore --all` refuses until then, because the other branch may have newer data
+            await self.settle()
         await self.move_to_worker()
         await self.backup()
         site, rows, worker = self.site, await read_rows(self.site), self.site.workers[-1]
