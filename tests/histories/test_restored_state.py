@@ -4,17 +4,18 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
+import msgspec
 import pytest
 
 from histories.rules import WORKERS
 from histories.simulated import SimulatedWorld
 from histories.simulated_server import DATA
 from histories.virtual_time import VirtualLoop
-from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.state.adapt_state import mark_survivors
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.model.storage.former_data import MAY_BE_NEWER, former_id
 from zlayer.model.storage.lineage_core import Lineage, Writer
+from zlayer.model.storage.missing_data_core import waiting_scale
 from zlayer.model.storage.volumes import FormerView
 from zlayer.store import CLUSTER
 
@@ -27,7 +28,7 @@ class Recovery(SimulatedWorld):
     async def begin(self, kind: str) -> None:
         await self.start()
         await self.do(f"deploy {kind}")
-        await self.do("backup")
+        await self.do("backup create shop/db")
         self.saved = await self.read_service()
         await self.until(lambda: self.has_new_rows("home"), "rows that the backup lacks")
         if kind != "plain":
@@ -65,7 +66,8 @@ class Recovery(SimulatedWorld):
         writes = await mark_survivors(tables)
         if is_stopped:
             scale = waiting_scale((await tables.scale.get("shop", "db")).value, self._clock.now())
-            writes.append(tables.scale.op_put(("shop", "db"), scale))
+            as_before = msgspec.structs.replace(scale, has_marks=False)  # the leader converts this wait of 0.5.0
+            writes.append(tables.scale.op_put(("shop", "db"), as_before))
         await self._store.txn((), writes)
         await self._restart()
 
@@ -78,7 +80,7 @@ class Recovery(SimulatedWorld):
         record = (await self._tables.nodes.get(name)).value
         await self.cause("power off", name)
         await self.sleep(DEADLINE_S)
-        assert (await self.type(f"node rm {name}"))[0]
+        assert (await self.type(f"node rm {name} --force"))[0]
         await self.sleep(DEADLINE_S)
         assert not self._cache.snapshot(self._tables.volume_formers)
         await self._tables.nodes.put(name, record)
@@ -195,7 +197,7 @@ def test_a_regular_copy_no_longer_counts_after_the_removal_of_its_node() -> None
         for name in sorted({*WORKERS} - {world.places["home"]}):  # no node can take the next copy
             await world.cause("power off", name)
         await world.sleep(60.0)
-        assert (await world.type(f"node rm {world.places['standby']}"))[0]
+        assert (await world.type(f"node rm {world.places['standby']} --force"))[0]
         await world.until(lambda: not any(one.copied_at for one in world._server.volumes.copies()), "the copy's end")
 
     play("copied", story)

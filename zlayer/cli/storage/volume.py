@@ -190,7 +190,8 @@ def restore(name: str, file: str, replace: bool, node: str | None, size_text: st
 def release(name: str, yes: bool) -> None:
     """Release volume NAME from its node: the next replica may start on any node, with a new and empty volume.
 
-    Use it when the node is lost for good. Refused while a replica uses the volume. Data on the node is not deleted.
+    Use it when the node is lost for good, and you do not need the data: `zlayer restore --all` brings that back.
+    Refused while a replica uses the volume. Data on the node is not deleted.
 
     \b
     Example:
@@ -202,6 +203,8 @@ def release(name: str, yes: bool) -> None:
     confirm(f"Let replicas start without the data of volume {name}?", yes=yes)
     released = connect().send("POST", f"{PATH}/release", VolumeRelease(name=name), VolumeView)
     click.echo(f"{released.name} is released from its node")
+    for warning in released.warnings:
+        click.echo(f"warning: {warning}", err=True)
 
 
 @volume.command()
@@ -333,7 +336,7 @@ def _table(data: list[VolumeView]) -> Rows:
     return head, [
         (
             volume.name,
-            _node_name(volume) or "(released)",
+            _node_name(volume) or ("-" if volume.missing else "(released)"),
             *_used_and_total(volume),
             ", ".join(map(slashed_name, volume.users)) or "-",
             *((_describe_standby(volume),) if has_standby else ()),
@@ -379,7 +382,7 @@ def _used_and_total(volume: VolumeView) -> tuple[str, str]:
 def _details_table(volume: VolumeView) -> Rows:
     used, total = _used_and_total(volume)
     rows = [
-        ("node", _node_name(volume) or "none: it was released"),
+        ("node", _node_name(volume) or ("none" if volume.missing else "none: it was released")),
         ("folder", volume.use.folder if volume.use is not None else "-"),
         ("size", used if total == "-" else f"{used} of {total}"),
         ("mounted by", ", ".join(volume.services) or "no deployed service"),
