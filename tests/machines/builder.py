@@ -44,14 +44,14 @@ def build_on_server(servers: ServerPair) -> None:
         with (write_app(terminal.home) / "Dockerfile").open("a") as dockerfile:
             dockerfile.write(BUILD_STEP)
         (terminal.home / "registry").mkdir()
-        without_builder = f"PATH=~/.local/bin:{_link_programs(terminal.home / 'bin')}"
+        without_builder = f"export PATH=~/.local/bin:{_link_programs(terminal.home / 'bin')}"
         with surroundings(terminal, servers.server, disk):
             servers.server.run(NO_USER_SESSIONS)
             with step("machine add makes the server a builder"):
-                text = terminal.type(f"{without_builder} {add} --label builder=yes")
+                text = terminal.type(f"({without_builder}; {add} --label builder=yes)")
                 assert (READY in text, "warning" in text) == (True, False)
             with step("ship builds there"):
-                text = terminal.type(f"{without_builder} {ship}")
+                text = terminal.type(f"({without_builder}; {ship})")
                 assert ("with server" in text, f"https://{HOST}/" in text) == (True, True)
             with step("the site answers by HTTPS"):
                 assert terminal.type(PATIENT_CURL).endswith("built on the server")

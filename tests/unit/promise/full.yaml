@@ -123,11 +123,13 @@ services:
   postgres:
     image: {name: postgres}
     volumes: [{name: postgres, target: /var/lib/postgresql}]
+    endpoints: [{name: sql, protocol: tcp, port: 5432}]
     backup: {continuous: {keep: 3d, every: 30s}}
+    standby: {synchronous: true}
   copied:
     image: {name: web}
     volumes: [{name: copied, target: /data}]
-    standby: {every: 1m, synchronous: false}
+    standby: {every: 1m}
   shared:
     image: {name: web}
     network: {share: db}
