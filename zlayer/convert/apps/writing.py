@@ -6,6 +6,7 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
+from zlayer.config import SpecLimits
 from zlayer.convert.apps.project import COPY, OWN_HOST, OWN_URL, RELEASE, WEB, App
 from zlayer.convert.apps.variables import PUBLIC, STAND_IN, name_secret
 from zlayer.convert.service_draft import service_name
@@ -92,7 +93,8 @@ def write_deployment(app: App, name: str, endpoints: Sequence[Mapping[str, objec
     services = {first: fields}
     for other in others:
         command = to_flow_style({"args": _split(app.processes[other])})
-        services[other] = ["image: *image", f"command: {command}", *_write_process(app, other), "env: *env"]
+        services[other] = ["image: *image", f"command: {command}", *_write_process(app, other)]
+        services[other] += ["env: *env"] if _may_repeat_by_alias(app) else ["env:", *_write_variables(app)]
         services[other] += ["volumes: *volumes"] * bool(app.volumes)
         services[other] += ["backup: {}"] * (bool(app.volumes) and other not in app.schedules)
         if app.has_sqlite and first not in app.schedules and other not in app.schedules:
@@ -186,9 +188,7 @@ def _write_state(app: App, deployment: str, service: str, *, is_shared: bool) ->
     elif RELEASE in app.processes:
         yield f"release: {command}  # before each new version starts"
     yield f"env:{' &env' * is_shared}"
-    yield from (
-        f"  {quote_text(name)}: {quote_text(value)}" for name, value in ({"PORT": str(app.port)} | app.env).items()
-    )
+    yield from _write_variables(app)
     if unset := [name for name in app.unset if not (app.is_bundled and PUBLIC.fullmatch(name))]:
         secret = name_secret(deployment, "NAME")
         yield f"  # To set one, remove its first #, and type: zlayer secret set {secret} --grant {deployment}"
@@ -201,6 +201,17 @@ def _write_state(app: App, deployment: str, service: str, *, is_shared: bool) ->
         shared = {"shared": True} if "db" in app.databases and not app.has_sqlite else {}
         yield from (f"  - {to_flow_style(_describe_volume(app, path) | shared)}" for path in app.volumes)
         yield "backup: {}  # each night, once the cluster has a backup target"
+
+
+def _write_variables(app: App) -> Iterator[str]:
+    for name, value in ({"PORT": str(app.port)} | app.env).items():
+        yield f"  {quote_text(name)}: {quote_text(value)}"
+
+
+def _may_repeat_by_alias(app: App) -> bool:
+    """Return whether aliases of `env` stay within the parser's limit. Half of it is left for other aliases."""
+    repeated_nodes = 2 * (len(app.env) + 1) * (len(_list_services(app)) - 1)  # a key and a value for each variable
+    return repeated_nodes <= SpecLimits().max_alias_nodes // 2
 
 
 def _describe_volume(app: App, path: str) -> dict[str, object]:

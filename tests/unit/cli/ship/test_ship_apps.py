@@ -339,3 +339,15 @@ def test_a_deleted_dockerfile_is_written_again(shop: Path, files: dict[str, str]
 )
 def test_the_newest_version_within_a_range_is_chosen(wish: str, tag: str) -> None:
     assert choose_version(wish, ("24", "22", "20"), "engines") == tag
+
+
+@pytest.mark.parametrize(("processes", "variables"), [(2, 3), (22, 210), (30, 210)])
+def test_many_processes_get_all_of_many_variables(shop: Path, processes: int, variables: int) -> None:
+    files = {
+        "Procfile": "".join(f"worker{number}: node worker.js\n" for number in range(processes)),
+        ".env": "".join(f"SETTING_{number}=on\n" for number in range(variables)),
+    }
+    services = read(shop, HELLO | files, yes=True).parse().services
+    assert len(services) == processes + 1
+    assert len(services["web"].env) > variables
+    assert all(service.env == services["web"].env for service in services.values())
