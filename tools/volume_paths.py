@@ -28,6 +28,7 @@ OS_WITH_FOLDER = frozenset(
     {"mkdir", "rmdir", "unlink", "remove", "rename", "replace", "link", "symlink", "mknod", "mkfifo", "chmod", "chown"}
 )
 OUTSIDE = {
+    "data_files": ("read_start",),  # it follows no link
     "disk_notes": (
         "_read",
         "read_empty_start",
@@ -38,7 +39,7 @@ OUTSIDE = {
     ),
     "initial_content": ("_read_marker", "copy_content"),  # the latter reads a file of the image
     "leftovers": ("_set_aside",),
-    "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
+    "own_files": ("leave", "give_back", "remove", "_read_note"),
     "restic": ("local_work_s", "_transferred_bytes", "lock_as"),  # the last one reads /etc/machine-id
     "target_images": ("_staged",),  # opens the store of images
     "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep"),

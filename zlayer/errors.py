@@ -95,6 +95,13 @@ class LossNotConfirmedError(ConflictError):
     alternatives: tuple[str, ...] = ()  # how to avoid it
 
 
+class FilesNotKeptError(ConflictError):
+    """The revision would delete data that a service with the field `disposable` has written outside its volumes. No
+    confirmation applies: keep the files in a volume, or list them in that field. Nothing was changed."""
+
+    code = "files-not-kept"
+
+
 class UpgradeFailedError(ConflictError):
     """The data of a PostgreSQL service could not be changed to another major version. The message states which version
     the service has."""

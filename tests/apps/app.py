@@ -52,6 +52,7 @@ class App(ABC):
     with_data: ClassVar[tuple[str, ...]] = ()  # the services that are backed up, in the order of their restores
     with_needs: ClassVar[tuple[str, ...]] = ()  # those that cannot become healthy without other services
     folder_in_home: ClassVar[str] = ""  # a host folder that the compose file mounts, and that must exist
+    data_outside: ClassVar[tuple[str, ...]] = ()  # SERVICE:PATH of real data that the project keeps in no volume
     folder_owner: ClassVar[int] = 0
     restic: ClassVar[str] = "0.14"
     is_website: ClassVar[bool] = False  # served by HTTPS at NAME.example.com
@@ -80,6 +81,12 @@ class App(ABC):
             for name in re.findall(r"\nFROM (\S+)", f"\n{file.read_text()}")
         }
         return bases | {service["image"] for service in services if "image" in service}
+
+    @classmethod
+    def list_steps(cls) -> tuple[str, ...]:
+        """Return `steps`, and `files` once the app's client has used the app."""
+        at = cls.steps.index("use") + 1 if "use" in cls.steps else len(cls.steps)
+        return (*cls.steps[:at], "files", *cls.steps[at:])
 
     @cached_property
     def dockerfiles(self) -> list[Path]:
@@ -143,6 +150,26 @@ class App(ABC):
             self._is_installed = True
         self.check_records()
         self.try_features()
+
+    def files(self) -> None:
+        """Plan an update of all services. It must report no data outside of volumes, except `data_outside`."""
+        reported = set()
+        for name in (one["name"] for one in json.loads(self.server.api("GET", "/api/v1/deployments").body)):
+            path = f"/api/v1/deployments/{name}"
+            spec = yaml.safe_load(self.server.api("GET", f"{path}/spec?defaults=false").body)
+            for service in spec["services"].values():
+                if "static" not in service:
+                    service["env"] = service.get("env", {}) | {"REPLACED": "yes"}
+            request = {"spec": json.dumps(spec), "edits": json.loads(self.server.api("GET", path).body)["revision"]}
+            answer = self.server.api("POST", "/api/v1/plan", json.dumps(request))
+            assert answer.status == 200, answer.body
+            plan = json.loads(answer.body)
+            assert not [warning for warning in plan["warnings"] if "may lose" in warning]
+            self.report(f"{name}: the files of {len(plan['replicas'])} replicas were checked")
+            for risk in plan["files"]:
+                print(risk)
+                reported |= {f"{risk['service']}:{remedy['files']['path']}" for remedy in risk["remedies"]}
+        assert reported == set(self.data_outside)
 
     def quiet(self) -> None:
         """Send nothing for 90 s."""

@@ -52,7 +52,7 @@ def app(name, start_app):
 
 def pytest_generate_tests(metafunc):
     names = metafunc.config.getoption("--apps").split()
-    metafunc.parametrize(("name", "step"), [(name, step) for name in names for step in APPS[name].steps])
+    metafunc.parametrize(("name", "step"), [(name, step) for name in names for step in APPS[name].list_steps()])
 
 
 def test_step(app, step, turns, request):

@@ -40,7 +40,7 @@ from zlayer.api.routes.own_node import NODE_ROUTES
 from zlayer.api.routes.plan import make_plan
 from zlayer.api.routes.problem_list import list_problems
 from zlayer.api.routes.proxy import PROXY_ROUTES
-from zlayer.api.routes.replicas import get_replicas
+from zlayer.api.routes.replicas import get_ports, get_replicas
 from zlayer.api.routes.rollouts import ROLLOUT_ROUTES
 from zlayer.api.routes.secrets import SecretRoutes
 from zlayer.api.routes.services import ServiceRoutes
@@ -65,6 +65,7 @@ ROUTES: tuple[Any, ...] = (
     JobRoutes,
     CronRoutes,
     get_replicas,
+    get_ports,
     SessionRoutes,
     *FILE_ROUTES,
     *IMAGE_ROUTES,

@@ -44,6 +44,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None, upstream: LinkUpstream 
         upgrades=NodeUpgrades(node.paths, node.runtime, node.guard),
         room=NodeRoom(node.paths, node.config.instance, node.runtime, node.guard),
         find_uploads=node.agent.find_uploads,
+        find_data_files=node.agent.find_data_files,
         running_command=node.agent.running_command,
         api=api,
         is_following=has_applied_restore if upstream is None else upstream.is_following,

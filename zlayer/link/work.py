@@ -25,6 +25,7 @@ from zlayer.model.storage.data import (
     SaveRequest,
     SourceLogin,
 )
+from zlayer.model.storage.data_files import DataFiles
 from zlayer.model.storage.former_data import FormerStep, NodeSurvey
 from zlayer.model.storage.histories_core import BaseContent, TableFile
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
@@ -32,7 +33,7 @@ from zlayer.model.storage.moments_core import Covering, FileChange, ReplayReques
 from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, VolumeUse
 from zlayer.model.storage.written_data import Engine
-from zlayer.model.why import Listening
+from zlayer.model.why import Listening, PortSurvey
 from zlayer.node.agent import Snapshot
 from zlayer.node.history import HistoryQuery, NodeHistory
 from zlayer.node.images import Credential
@@ -419,6 +420,22 @@ class FindSqlite(Call[tuple[str, ...]], frozen=True, kw_only=True):
     """Answered by the paths of some SQLite databases in a volume."""
 
     volume: VolumeKey
+
+
+class FindDataFiles(Call[DataFiles], frozen=True, kw_only=True):
+    """Find the data that a replica has written outside its volumes."""
+
+    allocation: AllocationId
+    disposable: tuple[str, ...] = ()  # paths to leave out
+    volumes: tuple[str, ...] = ()  # folders that are to become volumes, and are reported as a whole
+
+
+class SurveyPorts(Call[PortSurvey], frozen=True, kw_only=True):
+    """Find the ports on which the programs of a replica listen."""
+
+    pid: int
+    address: str
+    asks_http: bool = False  # also send a request to each
 
 
 class FindConflicts(Call[tuple[str, ...]], frozen=True, kw_only=True):

@@ -12,9 +12,11 @@ from litestar.types import ASGIApp
 from zlayer.errors import ConflictError, HostError, NotFoundError, NotServedError, RuntimeFailedError, TimedOutError
 from zlayer.link import work as w
 from zlayer.link.in_process import call_app
+from zlayer.link.port_survey import survey_ports
 from zlayer.link.session_frames import find_session, stream_log, stream_session
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
 from zlayer.model.past_logs import LogRange, PastLine
+from zlayer.model.storage.data_files import DataFiles
 from zlayer.node.agent import ImageUse, NodeData, NodeRoom, NodeUpgrades, NodeVolumes, ReplicaUploads, VolumeCopies
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.history import HistoryQuery, NodeHistory
@@ -59,6 +61,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
     # Returns the uploads of a replica's continuous backup; None if that replica does not run on this node
     find_uploads: Callable[[AllocationId], ReplicaUploads | None] = lambda _: None
+    # See `FindDataFiles`; None: not supported
+    find_data_files: Callable[[AllocationId, tuple[str, ...], tuple[str, ...]], Awaitable[DataFiles]] | None = None
     # Entered while a command runs in the replica
     running_command: Callable[[AllocationId], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
     # False while replicas may run that the servers' state does not contain; None: never
@@ -112,6 +116,10 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 usage = await measure_replica(self.runtime, ref.container, self._log(ref))
                 ports = await asyncio.to_thread(read_listening_ports, pid) if pid else None
                 yield msgspec.json.encode(msgspec.structs.replace(usage, listening=ports))
+            case w.SurveyPorts(pid=pid, address=address, asks_http=asks_http):
+                yield msgspec.json.encode(await survey_ports(pid, address, asks_http=asks_http))
+            case w.FindDataFiles() if self.find_data_files is not None:
+                yield msgspec.json.encode(await self.find_data_files(work.allocation, work.disposable, work.volumes))
             case w.ReadLogRange(wanted=wanted) | w.SearchLogs(wanted=wanted):
                 if self.read_log_range is None:
                     raise NotServedError("this process keeps no logs of earlier replicas")

@@ -12,6 +12,7 @@ import msgspec
 from zlayer.model.deployment import Health, Service
 from zlayer.model.exits import EndCause, ExitRecord
 from zlayer.model.ids import AllocationId, NodeId, replica_name
+from zlayer.model.storage.data_files import DataPath
 
 __all__ = [
     "BY_THE_MACHINE",
@@ -190,6 +191,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # the image declares volumes, so the replica must stop before the next one with its number starts
     keeps_data: bool = False
     unmounted_databases: tuple[str, ...] = ()  # some SQLite files and PostgreSQL lock files outside the volumes
+    unmounted_data: tuple[DataPath, ...] = ()  # some of the data there: databases, and with `disposable` all kinds
     is_unconfirmed: bool = False  # it must answer its first request again before an old replica stops
     error: Answer | None = None  # the last answer of a healthy replica, if it is an error
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not

@@ -749,6 +749,7 @@ class StandbyPolicy(msgspec.Struct, frozen=True, kw_only=True):
         return self.every_s is None
 
 
+WRITTEN_DOCKERFILE = "zlayer.Dockerfile"  # the `file` of a build that `zlayer ship` has written
 IN_ENDPOINT = "endpoints."  # start of the places in `Service.secret_places` that no container needs
 
 
@@ -787,6 +788,8 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     shm_size_bytes: int | None = None
     sysctls: dict[str, str] = {}
     keep_files: bool = False  # files outside of volumes outlast the attempts of a replica
+    # Paths outside of volumes whose files a revision may delete. None: it may delete all, with a warning
+    disposable: tuple[str, ...] | None = None
     init_process: bool = False  # the command is a child of process 1, which reaps other processes
     read_only: bool = False
     capabilities: Capabilities = Capabilities()

@@ -4,6 +4,8 @@ from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 
+from zlayer.model.storage.data_files import FilesAtRisk
+
 ChangeKind: TypeAlias = Literal["add", "change", "remove"]
 # `superseded`: `zlayer secret set` or `rotate` has replaced this value, so the deploy does not store it
 SecretChange: TypeAlias = Literal["new", "changed", "superseded"]
@@ -60,6 +62,8 @@ class PlanView(msgspec.Struct, frozen=True, kw_only=True):
     waits_for: tuple[str, ...] = ()  # of a new preview: the seeds that its deploy would have to make first
     unsent: tuple[str, ...] = ()  # images of `source` mounts that the caller has to send before the deploy
     secrets: dict[str, SecretChange] = {}  # those of the request whose value is not the stored one
+    # Data outside of volumes that is deleted. Each entry is also in `losses` if it is refused, else in `warnings`
+    files: tuple[FilesAtRisk, ...] = ()
 
 
 class RevisionView(msgspec.Struct, frozen=True, kw_only=True):

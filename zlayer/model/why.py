@@ -18,6 +18,12 @@ class Listening(msgspec.Struct, frozen=True, kw_only=True):
     loopback: tuple[int, ...] = ()  # reachable only inside the container
 
 
+class PortSurvey(Listening, frozen=True, kw_only=True):
+    """The TCP ports on which a replica listens, and which of them answer HTTP."""
+
+    http: tuple[int, ...] = ()  # only if requested
+
+
 class Resolved(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses that a DNS name resolves to, and which of them belong to this machine. None instead of this record:
     the name does not exist."""

@@ -109,6 +109,8 @@ def _fields(service: Service) -> _Fields:
     written = DEPLOYMENT.write(Deployment(name="-", services={service.name: service}))
     found: _Fields = {}
     _flatten(written["services"][service.name], (), found)  # type: ignore[index]
+    if service.disposable == ():  # unlike other empty values, it differs from a missing field
+        found["disposable"] = ("[]", "[]")
     if service.image.digest:
         found["image"] = (service.image.digest, service.image.digest)
     for name, version in service.secrets.items():

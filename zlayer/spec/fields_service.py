@@ -688,6 +688,15 @@ SERVICE = ServiceTable(
             "a move, or a stop for idleness. They are in no backup. `zlayer ship` writes this field for new projects.",
         ),
         Field(
+            "disposable",
+            ListOf(FILE_PATH),
+            "Files and folders outside of volumes that a deploy may delete; `*` stands for any characters in a name. "
+            "With this field, even as `[]`, a revision that would delete other data of a replica is refused, also "
+            "with `--yes`. Caches, logs and temporary files need no entry. A change of the field replaces no replica. "
+            "`zlayer ship` writes it for a new app without a Dockerfile.",
+            default_text="all, with a warning",
+        ),
+        Field(
             "like_docker",
             Flag(),
             "Use Docker's defaults; compose files get this field.\n\n"

@@ -56,6 +56,7 @@ _NEW_FIELDS: dict[str, object] = {
     "restart": "always",
     "stdin": "closed",
     "continuous": None,
+    "disposable": None,
 }
 
 

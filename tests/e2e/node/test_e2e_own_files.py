@@ -1,5 +1,7 @@
 """Files that a container writes outside its volumes are not lost by surprise."""
 
+import json
+
 import pytest
 from rig.instance import Instance
 from rig.specs import deployment, service
@@ -65,7 +67,7 @@ def test_kept_files_outlast_a_crash_and_a_reboot_and_a_database_among_them_is_a_
     wait_for_attempt(node, 3)
     assert add_row(node) == 3
     node.wait(lambda: "/srv/storage/app.sqlite3 is in no volume" in node.zlayer("status").stdout, "the warning")
-    assert "target: '/srv/storage'" in "".join(node.json("plan", str(node.spec_file(spec)))["warnings"])
+    assert "target: /srv/storage" in "".join(node.json("plan", str(node.spec_file(spec)))["warnings"])
     assert "SQLite" not in node.deploy(deployment("lab", echo=service(keep_files=True, volumes=STORAGE))).stderr
     assert add_row(node) == 4
     assert "SQLite" not in node.zlayer("status").stdout
@@ -84,3 +86,92 @@ def test_an_undo_and_a_second_deploy_of_a_volume_name_the_database_that_they_hid
     assert "would lose its SQLite database /srv/storage/app.sqlite3" in node.deploy(with_volume, check=False).stderr
     node.deploy(with_volume.replace('"storage"', '"storage-2"').replace("name: storage", "name: storage-2"))
     assert add_row(node) == 2
+
+
+def run_as_root(node: Instance, script: str, replica: str = "lab/echo") -> str:
+    return node.zlayer("exec", "--user", "0", replica, "--", "python3", "-c", script).stdout
+
+
+def test_a_new_volume_gets_the_files_also_if_an_init_step_mounts_it_first(shared: Instance) -> None:
+    init = {
+        "steps": [
+            {"id": "a", "uses": "init.run", "with": {"command": ["python3", "-c", "open('/srv/storage/a', 'w')"]}}
+        ]
+    }
+    shared.deploy(deployment("lab", echo=service(user="0")))
+    assert add_row(shared) == 1
+    shared.deploy(deployment("lab", echo=service(user="0", volumes=[STORAGE[0] | {"name": "first"}], init=init)))
+    assert add_row(shared) == 2
+
+
+def test_deleting_data_is_a_warning_and_with_the_field_a_refusal(node: Instance) -> None:
+    def lab(version: int, **fields: object) -> str:
+        return deployment("lab", echo=service(env={"VERSION": str(version), "KEY": "$S:key"}, **fields))
+
+    write = "open('/guests.json', 'w').write('ann')"
+    node.zlayer("secret", "set", "key", "--grant", "lab", piped="first")
+    node.deploy(lab(1))
+    run_as_root(node, write)
+    assert "outside of volumes: /guests.json" in node.deploy(lab(2)).stderr
+    run_as_root(node, write)
+    node.deploy(lab(2, disposable=[]))  # replaces no replica
+    node.wait(lambda: "/guests.json is in no volume" in node.zlayer("status").stdout, "the warning", 90)
+    removal = deployment("lab", other=service())
+    for text in (lab(3, disposable=[]), lab(3, disposable=["/guests"]), removal):
+        refused = node.zlayer("deploy", str(node.spec_file(text)), "--yes", check=False)
+        assert (refused.returncode, "/guests.json]" in refused.stderr) == (1, True), refused
+    assert "/guests.json" in node.zlayer("secret", "set", "key", piped="second", check=False).stderr
+    request = json.dumps({"spec": lab(3, disposable=[]), "accepts_losses": True})
+    assert b"files-not-kept" in node.api("POST", "/api/v1/deployments", request).body
+    assert run_as_root(node, "print(open('/guests.json').read())") == "ann\n"
+    assert "/guests.json" in node.zlayer("rollout", "undo", "lab", "--to", "1").stderr
+    run_as_root(node, write)
+    assert "guests" not in node.deploy(lab(4, disposable=["/*.json"])).stderr
+
+
+def test_a_volume_that_would_not_get_the_files_is_refused_with_the_missing_step(node: Instance) -> None:
+    def lab(volume: dict[str, object] | None, replicas: int = 1, **other: object) -> str:
+        volumes = [] if volume is None else [STORAGE[0] | volume]
+        services = {"echo": service(replicas=replicas, disposable=[], volumes=volumes)}
+        return deployment("lab", **services, other=service(endpoints=[], **other))
+
+    used = [{"name": "used", "target": "/srv/used"}]
+    node.deploy(lab(None, volumes=used))
+    run_as_root(node, "open('/srv/used/a', 'w').write('a')", "lab/other")
+    assert add_row(node) == 1
+    for text, step in (
+        (lab({"shared": True}), "without `shared` first"),
+        (lab({"shared": True}, replicas=2), "per_replica: true"),
+        (lab({"name": "used"}), "a new name"),
+        (lab({}, volumes=STORAGE), "depends: [{service: echo}]"),
+    ):
+        refused = node.zlayer("deploy", str(node.spec_file(text)), "--yes", check=False)
+        assert (refused.returncode, step in refused.stderr) == (1, True), refused
+    node.deploy(lab({}, volumes=used + STORAGE, depends=[{"service": "echo"}]))
+    assert add_row(node) == 2
+
+
+@pytest.mark.long
+def test_each_replica_keeps_its_files_by_the_advised_volume(node: Instance) -> None:
+    node.deploy(deployment("lab", echo=service(replicas=2, disposable=[])))
+    for number in (1, 2):
+        run_as_root(
+            node, f"import os; os.makedirs('/srv/up'); open('/srv/up/a', 'w').write('{number}')", f"lab/echo/{number}"
+        )
+    refused = node.zlayer("restart", "lab", check=False)
+    assert "volumes: [{name: up, target: /srv/up, per_replica: true}]" in refused.stderr
+    volumes = [{"name": "up", "target": "/srv/up", "per_replica": True}]
+    node.deploy(deployment("lab", echo=service(replicas=2, disposable=[], volumes=volumes)))
+    assert [run_as_root(node, "print(open('/srv/up/a').read())", f"lab/echo/{number}") for number in (1, 2)] == [
+        "1\n",
+        "2\n",
+    ]
+
+
+def test_a_deploy_warns_if_a_volume_hides_the_changes_of_its_image(node: Instance) -> None:
+    def web(tag: str, **fields: object) -> str:
+        return deployment("lab", web=service(f"web:{tag}", volumes=[{"name": "pages", "target": "/www"}], **fields))
+
+    assert "hides" not in node.deploy(web("v1")).stderr
+    assert "the volume pages at /www hides the new image's changes of /www/index.html" in node.deploy(web("v2")).stderr
+    assert "hides" not in node.deploy(web("v2", env={"A": "1"})).stderr

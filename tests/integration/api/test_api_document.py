@@ -115,6 +115,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/deployments/{deployment}/services/{service}/files",
         "PUT /api/v1/deployments/{deployment}/services/{service}/files",
         "GET /api/v1/deployments/{deployment}/services/{service}/replicas",
+        "GET /api/v1/deployments/{deployment}/services/{service}/ports",
         "GET /health/live",
         "GET /readyz",
         "GET /health/ready",

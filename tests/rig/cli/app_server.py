@@ -1,7 +1,9 @@
 """A node and a Docker Engine whose builds get base images and packages, for apps without a Dockerfile."""
 
 import contextlib
+import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,13 +31,30 @@ class AppServer:
         for name in names:
             write_base(self.node.base / "hub", name)
 
-    def type(self, folder: Path, *words: str, code: int = 0, piped: str | None = None) -> str:
-        """Run `zlayer` in the folder, and return all its output."""
+    def type(self, folder: Path, *words: str, code: int | None = 0, piped: str | None = None) -> str:
+        """Run `zlayer` in the folder, and return all its output. `code` None: it may succeed or fail."""
         argv, pid = ["--socket", str(self.node.socket), *words], self.node.space.pid
         done = run_warm(argv, folder=folder, timeout_s=900, piped=piped, inside=pid, env=self.docker.env)
         print(output := done.stderr + done.stdout)
-        assert done.returncode == code, output
+        assert done.returncode in ((0, 1) if code is None else (code,)), output
         return str(output)
+
+    def type_at_terminal(self, folder: Path, *words: str, answers: str, code: int = 0) -> str:
+        """Like `type`, with a terminal as standard input, at which the answers are typed in advance."""
+        keyboard, terminal = os.openpty()
+        try:
+            os.write(keyboard, answers.encode())
+            command = ["env", "-C", str(folder), sys.executable, "-m", "zlayer", "--socket", str(self.node.socket)]
+            argv = self.node.space.enter([*command, *words])
+            done = subprocess.run(
+                argv, stdin=terminal, capture_output=True, text=True, timeout=900, env=self.docker.env
+            )
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+        print(output := done.stderr + done.stdout)
+        assert done.returncode == code, output
+        return output
 
     def curl(self, url: str, *options: str) -> str:
         """Return the body of a successful response. Every host leads to the node."""

@@ -71,6 +71,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.orders import NodeOrders
 from zlayer.model.platform import this_platform
+from zlayer.model.storage.data_files import DataFiles
 from zlayer.model.why import Listening, Resolved
 from zlayer.node.agent import ImageUse, NodeVolumes, VolumeCopies
 from zlayer.node.builds import NodeBuilds
@@ -229,6 +230,11 @@ async def _alone() -> ClusterView:
     return SINGLE_SERVER
 
 
+async def _find_no_data(*_: object) -> DataFiles:
+    """The mock runtime's containers have no files."""
+    return DataFiles()
+
+
 async def _ports(status: AllocationStatus) -> Listening | None:
     return read_listening_ports(status.pid)
 
@@ -305,6 +311,7 @@ class ControlPlane:
             runtime=self.runtime,
             wake_and_wait=_return_nothing,
             log_path=self.agent.log_path,
+            find_data_files=_find_no_data,
             volumes=NodeVolumes(self.paths, self._held),
             copies=VolumeCopies(self.paths),
             builds=NodeBuilds(self.paths.builds, f"zt{os.getpid()}", 4000, 2**34, lambda: True),

@@ -35,6 +35,7 @@ services:
     sysctls: {net.core.somaxconn: 99}
     init_process: true
     keep_files: true
+    disposable: [/app/thumbnails]
     restart: on-failure
     errors: {on_panic: {max_restarts: 3}}
     like_docker: true

@@ -18,6 +18,7 @@ from zlayer.api.auth.authorization import (
 )
 from zlayer.api.auth.callers import caller_hash
 from zlayer.api.deps import ServerDeps
+from zlayer.api.routes.built_sites import check_new_sites
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
     find_losses,
@@ -31,10 +32,10 @@ from zlayer.control.admission.edits_core import inherit_settings, list_same_imag
 from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
 from zlayer.model.origins import Origins, OriginsView, short_hash
 from zlayer.model.plan import Loss, SecretChange
-from zlayer.spec import parse, require_served, use_built_images, use_sent_files
+from zlayer.spec import Parsed, parse, require_served, use_built_images, use_sent_files
 
 Caller = Request[Any, Any, Any]
 
@@ -94,6 +95,8 @@ async def check_deploy(
     spec, unsent = await resolve_sent_files(spec, deps)
     if not is_plan:
         require_sent(unsent)
+    if not is_plan and WRITTEN_DOCKERFILE in data.spec:
+        await check_new_sites(deps, spec, lambda: _parse_text(data, deps).require())
     spec, conflicts = await keep_conflicting_files(spec, deps)
     # The server adds the caller, so that no sender can agree for another one
     consents = {
@@ -107,18 +110,19 @@ async def check_deploy(
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, taken_back)
     if data.secret_hashes:
         secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
-    losses = await find_losses(deps, spec, unbuilt=unbuilt) + tuple(conflicts.values())
+    submission = Submission(
+        secrets=staged,
+        origins=data.origins,
+        began_at=data.began_at,
+        kept_from=data.kept_from,
+        edits=data.edits,
+        consents=tuple(consents.values()),
+    )
+    losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission) + tuple(conflicts.values())
+    answered = None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec)
     return CheckedDeploy(
         spec=spec,
-        submission=Submission(
-            secrets=staged,
-            origins=data.origins,
-            began_at=data.began_at,
-            kept_from=data.kept_from,
-            edits=data.edits,
-            consents=tuple(consents.values()),
-            answered=None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec),
-        ),
+        submission=msgspec.structs.replace(submission, answered=answered),
         caller=caller,
         promotion=promotion,
         secrets=secrets,
@@ -164,7 +168,14 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
 
 def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") -> tuple[Deployment, tuple[str, ...]]:
     """Parse a deployment file and return it with warnings. Raises InvalidError, such as SpecInvalidError."""
-    parsed = parse(
+    parsed = _parse_text(data, deps, preview_host)
+    warnings = require_served(parsed)
+    deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
+    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))
+
+
+def _parse_text(data: DeployRequest, deps: ServerDeps, preview_host: str = "") -> Parsed:
+    return parse(
         data.spec,
         source=data.source,
         limits=deps.spec,
@@ -174,9 +185,6 @@ def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") ->
         branch=data.branch,
         preview_host=preview_host,
     )
-    warnings = require_served(parsed)
-    deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
-    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))
 
 
 async def check_caller(

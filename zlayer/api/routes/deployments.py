@@ -28,6 +28,7 @@ from zlayer.api.routes.image_digests import resolve_current_images
 from zlayer.api.routes.losses import (
     check_restart,
     describe_as_warnings,
+    may_be_refused,
     needs_upgrade,
     require_confirmation,
 )
@@ -130,7 +131,7 @@ class DeploymentRoutes(Controller):
         author = Author(
             note=data.note, restores=None, by=caller_name(request), traceparent=request.headers.get("traceparent", "")
         )
-        if needs_upgrade(losses) or any(loss.confirmed_by for loss in losses):  # a file that is refused changes nothing
+        if needs_upgrade(losses) or may_be_refused(losses):  # a file that is refused changes nothing
             await deps.admission.preview(deployment, if_revision=revision, submission=checked.submission)
         require_confirmation(
             losses, accepts_losses=data.accepts_losses, upgrades_data=data.upgrades_data, is_undo=False

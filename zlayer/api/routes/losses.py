@@ -8,12 +8,16 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 import msgspec
 
 from zlayer.api.deps import ServerDeps
+from zlayer.api.routes.deleted_files import DeletedFiles, FileCheck
 from zlayer.base.redact import hide_passwords
+from zlayer.control.admission.senders import Submission
 from zlayer.data import describe_upgrade, find_undo_losses
 from zlayer.errors import ConflictError, LossNotConfirmedError, UpgradeNotConfirmedError
-from zlayer.model.deployment import Deployment
-from zlayer.model.plan import Loss
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.plan import Loss, PlanView
 from zlayer.model.records import DeploymentRecord
+from zlayer.model.storage.data_files import FilesAtRisk, refuse_deletion
+from zlayer.model.workload import fingerprint
 
 
 class Transition(msgspec.Struct, frozen=True, kw_only=True):
@@ -23,6 +27,7 @@ class Transition(msgspec.Struct, frozen=True, kw_only=True):
     after: Deployment
     unbuilt: Collection[str] = ()  # services whose images do not exist yet: `ship` asks for a plan before it builds
     is_undo: bool = False
+    submission: Submission | None = None  # its secrets can replace replicas, too
 
 
 class Conversion(Loss, frozen=True, kw_only=True):
@@ -30,16 +35,23 @@ class Conversion(Loss, frozen=True, kw_only=True):
 
 
 async def find_losses(
-    deps: ServerDeps, after: Deployment, *, unbuilt: Collection[str] = (), is_undo: bool = False
+    deps: ServerDeps,
+    after: Deployment,
+    *,
+    unbuilt: Collection[str] = (),
+    is_undo: bool = False,
+    submission: Submission | None = None,
 ) -> tuple[Loss, ...]:
     """Return what making `after` the spec of its deployment loses or exposes. Changes nothing. Raises ConflictError
     for what no confirmation makes possible."""
-    transition = Transition(before=deps.admission.find_record(after.key), after=after, unbuilt=unbuilt, is_undo=is_undo)
+    before = deps.admission.find_record(after.key)
+    transition = Transition(before=before, after=after, unbuilt=unbuilt, is_undo=is_undo, submission=submission)
     return tuple([loss for find in _FINDERS for loss in await find(deps, transition)])
 
 
 async def check_restart(deps: ServerDeps, spec: Deployment, names: Collection[str], digests: Mapping[str, str]) -> None:
-    """Raise ConflictError if one of these services is a database that would restart without its rows."""
+    """Raise ConflictError if one of these services is a database that would restart without its rows, or has
+    `disposable` and other data outside its volumes."""
     replace, folders = msgspec.structs.replace, deps.data.folder_losses
     services = {
         name: replace(
@@ -50,10 +62,36 @@ async def check_restart(deps: ServerDeps, spec: Deployment, names: Collection[st
     }
     if folders is not None and (losses := await folders.find(spec, replace(spec, services=services))):
         raise ConflictError(losses[0].what, fix=f"{losses[0].fix}; then deploy the file")
+    await _check_files_of_restart(deps, spec, names)
+
+
+async def check_new_secret(deps: ServerDeps, secret: str) -> None:
+    """Raise FilesNotKeptError if the revision for a secret's new value would delete data outside of volumes."""
+    users = (user for view in await deps.secrets.list() if view.name == secret for user in view.used_by)
+    for key in sorted({user.partition("/")[0].lower() for user in users}):
+        if (record := deps.admission.find_record(key)) is not None:
+            services = record.spec.services.values()
+            await _check_files_of_restart(
+                deps, record.spec, [one.name for one in services if _restarts_for(one, secret)]
+            )
+
+
+def _restarts_for(service: Service, secret: str) -> bool:
+    next_version = {**service.secrets, secret: service.secrets.get(secret, 0) + 1}
+    renewed = msgspec.structs.replace(service, secrets=next_version)
+    return secret in service.secrets and fingerprint(renewed) != fingerprint(service)
+
+
+async def _check_files_of_restart(deps: ServerDeps, spec: Deployment, names: Collection[str]) -> None:
+    guarded = [name for name, service in spec.services.items() if name in names and service.disposable is not None]
+    if guarded and not spec.branch:
+        _refuse_deleted_files(await FileCheck(deps, spec, spec, (), only_warns=False).find_in_restart(guarded))
 
 
 def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrades_data: bool, is_undo: bool) -> None:
-    """Raise LossNotConfirmedError or UpgradeNotConfirmedError unless the request confirms all `losses` that need it."""
+    """Raise LossNotConfirmedError or UpgradeNotConfirmedError unless the request confirms all `losses` that need it.
+    Raises FilesNotKeptError whatever it confirms."""
+    _refuse_deleted_files(losses)
     confirmed = ("", "upgrades_data") if upgrades_data else ("",)
     missing = [loss for loss in losses if loss.confirmed_by not in confirmed and not accepts_losses]
     if not missing:
@@ -67,6 +105,25 @@ def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrad
     refusal = error(". ".join(loss.what for loss in missing), fix="; ".join((*fixes, confirmation)))
     refusal.alternatives = tuple(map(hide_passwords, fixes))
     raise refusal
+
+
+def may_be_refused(losses: Sequence[Loss]) -> bool:
+    """Return whether `require_confirmation` can raise an error for these losses."""
+    return any(loss.confirmed_by for loss in losses) or any(risk.is_refused for risk in _list_risks(losses))
+
+
+def add_to_plan(plan: PlanView, losses: Sequence[Loss]) -> PlanView:
+    """Return the plan with the losses. Clients ask a user about each of its `losses`, so deleted files that stop no
+    deploy are among its `warnings`."""
+    listed, warnings = [], list(plan.warnings)
+    for loss in losses:
+        if not isinstance(loss, DeletedFiles):
+            listed.append(loss)
+        elif loss.risk is not None and loss.risk.is_refused:
+            listed.append(Loss(kind=loss.kind, name=loss.name, what=loss.what, fix=loss.fix))
+        else:
+            warnings.append(loss.line)
+    return msgspec.structs.replace(plan, losses=tuple(listed), warnings=tuple(warnings), files=_list_risks(losses))
 
 
 def needs_upgrade(losses: Sequence[Loss]) -> bool:
@@ -89,6 +146,24 @@ def with_strict_upgrades(losses: Sequence[Loss]) -> tuple[Loss, ...]:
 def describe_as_warnings(losses: Sequence[Loss]) -> tuple[str, ...]:
     """Return the lines for the answer to an accepted request. The caller knows the losses that it has confirmed."""
     return tuple(loss.line for loss in losses if not loss.confirmed_by)
+
+
+def _list_risks(losses: Sequence[Loss]) -> tuple[FilesAtRisk, ...]:
+    return tuple(loss.risk for loss in losses if isinstance(loss, DeletedFiles) and loss.risk is not None)
+
+
+def _refuse_deleted_files(losses: Sequence[Loss]) -> None:
+    if refused := [risk for risk in _list_risks(losses) if risk.is_refused]:
+        raise refuse_deletion(refused)
+
+
+async def _find_deleted_files(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    """A rollback is the way out of an outage, and a preview's data is meant to be lost: both only get a warning."""
+    if transition.before is None:
+        return ()
+    only_warns = transition.is_undo or bool(transition.after.branch)
+    check = FileCheck(deps, transition.before.spec, transition.after, transition.unbuilt, only_warns=only_warns)
+    return await check.find(transition.submission)
 
 
 async def _find_in_specs(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
@@ -136,6 +211,7 @@ _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]
     _check_logins,
     _find_in_specs,
     _find_sqlite_losses,
+    _find_deleted_files,
     _find_upgrades,
     _find_undo_risks,
 )

@@ -10,7 +10,7 @@ from zlayer.api.deps import Deps, Limits
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.deploy_checks import check_deploy
-from zlayer.api.routes.losses import is_upgrade
+from zlayer.api.routes.losses import add_to_plan, is_upgrade
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 
@@ -35,12 +35,12 @@ async def make_plan(
     upgrades = (loss.what for loss in losses if is_upgrade(loss))
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
     copied = await deps.data.seeds.describe(checked.spec, unbuilt=promotion.request.built)
-    return msgspec.structs.replace(
+    plan = msgspec.structs.replace(
         plan,
-        losses=losses,
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
         warnings=checked.warnings + copied.warnings,
         waits_for=copied.waits_for,
         unsent=checked.unsent,
         secrets=checked.secrets,
     )
+    return add_to_plan(plan, losses)

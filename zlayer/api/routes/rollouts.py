@@ -13,7 +13,7 @@ from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
-from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_upgrade, require_confirmation
+from zlayer.api.routes.losses import add_to_plan, describe_as_warnings, find_losses, needs_upgrade, require_confirmation
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.data import Author
@@ -55,7 +55,7 @@ async def plan_undo(
     await _require_images(deps, name, planned.record.restores or 0)
     plan = await asyncio.to_thread(describe_undo, deps.deployments.record(name), planned.record)
     losses = await find_losses(deps, planned.record.spec, is_undo=True) if planned.is_changed else ()
-    return msgspec.structs.replace(plan, losses=losses)
+    return add_to_plan(plan, losses)
 
 
 @post(

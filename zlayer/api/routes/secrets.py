@@ -10,6 +10,7 @@ from litestar.params import FromPath, JSONBody
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
+from zlayer.api.routes.losses import check_new_secret
 from zlayer.errors import NotFoundError
 from zlayer.model.security.secrets import SecretRequest, SecretView
 from zlayer.model.storage.written_data import find_database
@@ -38,9 +39,15 @@ class SecretRoutes(Controller):
         """Create a secret, change its value, or change which deployments may use it.
 
         Omitted fields stay unchanged. 201 for a new version; services that use the secret are then updated by a
-        rollout. 409 when one of them could not start with it, or when a database would keep the former password.
+        rollout. 409 when one of them could not start with it, or when a database would keep the former password;
+        409 `files-not-kept` when that rollout would delete data of a service with `disposable`.
         """
-        view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, deps.data.passwords.check)
+
+        async def check(secret: str, value: bytes) -> None:
+            await deps.data.passwords.check(secret, value)
+            await check_new_secret(deps, secret)
+
+        view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, check)
         log_write(request, "put-secret", "", secret=view.name, version=view.version, may_use=view.may_use)
         locked_out = deps.data.passwords.find_locked_out(view.name) if is_changed else ()
         users = (user for user in view.used_by if is_changed and user not in locked_out)

@@ -108,6 +108,9 @@ class Report(Protocol):
     def announce(self, state: DeploymentProgress) -> Iterable[str]:
         """Return further lines for a state of the rollout."""
 
+    def watch_start(self, show: Callable[[DeploymentProgress], None]) -> None:
+        """Observe the new replicas before the usual wait, and pass each state to `show`."""
+
     def check(self, state: DeploymentProgress) -> None:
         """Test the ready replicas. The server's verdict includes these requests."""
 
@@ -126,8 +129,15 @@ def follow_deploy(
     with client.restarts.tolerate(timeout_s):
         with continues_after_interrupt(name, f"zlayer status {name}"):
             announce = report.announce if report is not None else lambda _: ()
+            watch_start = report.watch_start if report is not None else lambda _: None
             state = wait_for_revision(
-                client, name, accepted.revision, timeout_s=timeout_s, is_erased=True, announce=announce
+                client,
+                name,
+                accepted.revision,
+                timeout_s=timeout_s,
+                is_erased=True,
+                announce=announce,
+                watch_start=watch_start,
             )
             if accepted.is_changed:
                 print_late_warnings(client, accepted)
@@ -209,9 +219,11 @@ def wait_for_revision(
     timeout_s: float | None,
     is_erased: bool = False,
     announce: Callable[[DeploymentProgress], Iterable[str]] = lambda _: (),
+    watch_start: Callable[[Callable[[DeploymentProgress], None]], None] = lambda _: None,
 ) -> DeploymentProgress:
     """Wait until the replicas are ready, and show its progress and the logs of replicas that crash. `is_erased`: remove
-    the table of the progress at the end. `announce`: returns further lines to print for a state.
+    the table of the progress at the end. `announce`: returns further lines to print for a state. `watch_start`: see
+    `Report`.
 
     Raises DeployFailedError, TimedOutError, after printing the log of the replica that explains the failure.
     """
@@ -232,6 +244,7 @@ def wait_for_revision(
 
     try:
         with progress:
+            watch_start(show)
             return wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=show)
     except (DeployFailedError, TimedOutError):
         replica = None if state is None else replica_to_check(state)

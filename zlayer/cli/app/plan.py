@@ -9,7 +9,7 @@ import msgspec
 
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
-from zlayer.cli.exit import CHANGES
+from zlayer.cli.exit import CHANGES, FAILED
 from zlayer.cli.output import printable, slashed_name
 from zlayer.cli.parameters import environment_option
 from zlayer.cli.ship.delivery import Delivery
@@ -64,6 +64,8 @@ def show_plan(plan: PlanView, output: str) -> int:
         for warning in plan.warnings:
             click.echo(f"warning: {warning}", err=True)
         click.echo("\n".join(_coloured(printable(line)) for line in _lines(plan)))
+    if any(risk.is_refused for risk in plan.files):
+        return FAILED
     return CHANGES if plan.is_changed else 0
 
 

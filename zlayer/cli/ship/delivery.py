@@ -18,6 +18,7 @@ from zlayer.cli.app.deploy_request import print_mistakes, request_plan
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
+from zlayer.cli.ship.files_at_risk import stop_for_files
 from zlayer.cli.ship.git_note import git_note, is_behind, name_project
 from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.cli.ship.older_servers import SeparateSecrets
@@ -120,11 +121,12 @@ class Delivery:
     def deploy(self, *, upgrades_data: bool = False) -> DeploymentDetails:
         """Take all steps, and return when the server has accepted the revision."""
         self._confirm_contexts()
-        consent, plan = Consent(self._client, self._dialog), None
+        consent, plan, printed = Consent(self._client, self._dialog), None, list[str]()
         with nullcontext() if self._separate is None else self._separate.created(self._secrets):
             if self._is_project or self._dialog.can_ask:
                 plan = self.plan()
                 self._confirm_project(plan)
+                printed = self._review_files(plan)
                 consent.review(plan, name_secrets(plan, self.source, "changed"))
                 # Only what the plan has shown is stored, also if another value has changed by the end of the build
                 shown = {name: self._secrets[name] for name, change in plan.secrets.items() if change != "superseded"}
@@ -145,7 +147,8 @@ class Delivery:
                 accepted = consent.deploy(request)
         if request.secrets:
             self._dialog.say(f"stored    secrets {', '.join(request.secrets)}")
-        return replace(accepted, is_changed=accepted.is_changed or stored)
+        warnings = tuple(warning for warning in accepted.warnings if warning not in printed)
+        return replace(accepted, is_changed=accepted.is_changed or stored, warnings=warnings)
 
     def send(self, plan: PlanView | None = None) -> DeployRequest:
         """Build the images, send what the server lacks, and return the request that deploys them."""
@@ -274,6 +277,15 @@ class Delivery:
             self._dialog.say(line)
         if self._separate is not None:
             self._dialog.say("passwords are not compared")
+
+    def _review_files(self, plan: PlanView) -> list[str]:
+        """Stop or warn before a build if the deploy deletes data outside of volumes. Return the printed warnings."""
+        if not self._dialog.is_quiet:  # a Python program gets the server's own refusal later
+            stop_for_files(plan, {name: build.file or "" for name, build in self._builds.items()}, self._dialog)
+        warnings = [f"{risk.what}; {risk.fix}" for risk in plan.files] if self._builds else []
+        for warning in warnings:
+            self._dialog.say(f"warning: {warning}")
+        return warnings
 
     def _confirm_contexts(self) -> None:
         if not self._contexts:

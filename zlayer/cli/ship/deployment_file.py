@@ -24,6 +24,10 @@ FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes
 KEEP_FILES = "keep_files"
 
 
+class CorrectedError(Exception):
+    """`zlayer ship` has corrected the files of the project, and starts again."""
+
+
 class Source(msgspec.Struct, frozen=True, dict=True):
     """A deployment file. `made_from`: the file from which its text was made; None: the deployment file exists."""
 
@@ -36,6 +40,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     deployed: Deployed | None = None  # None: it was not read yet
     files: Mapping[Path, str] = {}  # the texts that `zlayer ship` writes into the project
     is_guessed: bool = False  # `files` stay after a failed build, so that the user can correct them
+    may_be_worker: bool = False  # only its start command suggests that the new app is a web server
     # Of a compose project:
     own_text: str = ""  # the short file at `path`. `text` has the converted services, too
     compose_files: tuple[str, ...] = ()

@@ -1,7 +1,8 @@
 """What `zlayer ship` prints about a revision: when it gets requests, whether its URLs answer, and these URLs."""
 
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from typing import TYPE_CHECKING
 
 import click
 
@@ -13,6 +14,9 @@ from zlayer.cli.ship.address_site import working_addresses
 from zlayer.cli.ship.site_check import site_warnings
 from zlayer.client.api_client import ApiClient
 from zlayer.model.api import DeploymentDetails, DeploymentProgress
+
+if TYPE_CHECKING:  # slow to import, and only a first ship needs it
+    from zlayer.cli.ship.looks.first_look import FirstLook
 
 
 def _describe_end(accepted: DeploymentDetails) -> str:
@@ -27,9 +31,16 @@ class ShipReport:
     """Implements `Report` of `zlayer deploy`."""
 
     def __init__(
-        self, client: ApiClient, accepted: DeploymentDetails, started_at: float, without_page: Collection[str] = ()
+        self,
+        client: ApiClient,
+        accepted: DeploymentDetails,
+        started_at: float,
+        without_page: Collection[str] = (),
+        look: "FirstLook | None" = None,
     ) -> None:
-        """`started_at`: when the revision was sent (monotonic). `without_page`: services whose URL is not requested."""
+        """`started_at`: when the revision was sent (monotonic). `without_page`: services whose URL is not requested.
+        `look`: the checks of a first ship."""
+        self._look = look
         self._client, self._accepted, self._started_at, self._took_s = client, accepted, started_at, 0.0
         self._revision = accepted.revision
         self._announced: set[str] = set()
@@ -47,6 +58,11 @@ class ShipReport:
                 self._announced.add(service.name)
                 yield f"live      {' '.join(addresses)}  revision {self._revision} gets requests"
 
+    def watch_start(self, show: Callable[[DeploymentProgress], None]) -> None:
+        """Check on which ports a new app listens."""
+        if self._look is not None:
+            self._look.watch_ports(self._accepted, show)
+
     def check(self, state: DeploymentProgress) -> None:
         """Wait for the certificates, and request the URLs of new sites."""
         self._took_s = time.monotonic() - self._started_at
@@ -57,7 +73,9 @@ class ShipReport:
             click.echo(f"warning: {printable(warning)}", err=True)
 
     def finish(self, state: DeploymentProgress) -> None:
-        """Print the revision and its URLs."""
+        """Print the revision and its URLs, unless a new app has to be corrected first."""
+        if self._look is not None:
+            self._look.check_files()
         revision = f"{self._accepted.name} revision {self._revision}"
         text = (
             f"deployed  {revision}, ready in {self._took_s:.0f} s"

@@ -4,9 +4,10 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -20,8 +21,9 @@ from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.deployed import has_image
-from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.deployment_file import CorrectedError, Source
 from zlayer.cli.ship.dialog import Dialog
+from zlayer.cli.ship.files_at_risk import RefusedFilesError
 from zlayer.cli.ship.git_note import git_branch
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.kinds.kind import Reading
@@ -37,6 +39,9 @@ from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.previews import PREVIEW
 from zlayer.spec.reference import BUILT_REGISTRY
 from zlayer.spec.translate import WEB_PORTS
+
+if TYPE_CHECKING:
+    from zlayer.cli.ship.looks.first_look import FirstLook
 
 CURRENT_BRANCH = "HEAD"  # git allows no branch of this name
 HOST_QUESTION = "Host name of the app (empty: the server's address)"
@@ -140,7 +145,9 @@ def ship(
     deploy is refused, no file is written. --dry-run lists each image as changed, because it does not build.
 
     After a first deploy, the command waits up to 30 s for the certificate, requests the URL, and warns if it gets no
-    answer or a status of 400 or more.
+    answer or a status of 400 or more. It also checks where the app listens, and gives a volume to a database that
+    the app has created outside of volumes. A later ship stops before it would delete data there, also with --yes, if
+    the service has the field `disposable`; else it warns.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # a build stops, too
     if preview is not None and (environment or images_from or not preview):
@@ -150,8 +157,8 @@ def ship(
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
-    reading = Reading(
-        file=path,
+    reading = partial(
+        Reading,
         client=client,
         environment=environment,
         branch=branch,
@@ -159,53 +166,88 @@ def ship(
         find_hosts=partial(_find_hosts, hosts),
         find_port=partial(_find_port, port, builds, path),
     )
-    source = read_project(reading)
+    source = read_project(reading(file=path))
     if source.made_from is None and source.merged is None:
         _check_options(source, hosts[-1] if hosts else None, port)
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
     name = source.parse().name
-    deliver = partial(Delivery, client, source, dialog, build=builds.build_and_send, images_from=images_from)
+    deliver = partial(Delivery, client, dialog=dialog, build=builds.build_and_send, images_from=images_from)
     if dry_run:
         if _print_dry_run(source, builds_images=not images_from):
-            plan = deliver().plan()
+            plan = deliver(source).plan()
             show_plan(plan, "text")
             if "new" in plan.secrets.values():
                 click.echo("the node accepts the file")
+            return int(any(risk.is_refused for risk in plan.files))
         return 0
     steps = _first_steps(source, allows_machine=allow_machine)
     if not steps and source.made_from is not None and client.has_deployment(name):
         dialog.confirm(f"There is a deployment {name} already. Replace it?")
-    with _written_files(source):
-        delivery = deliver(allows_machine=allow_machine)  # mounted paths may contain the written file
-        if steps := steps and _first_steps(delivery.source, allows_machine=allow_machine):
-            command = "zlayer ship" + " --allow-machine" * (allow_machine or _MACHINE in steps)
-            click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  {command}", err=True)
-            return 1
-        if not images_from:
-            _confirm_unbuilt(client, source, dialog)
-        accepted = delivery.deploy()
-    if images_from:
-        dialog.say(f"taken     {accepted.taken}; nothing is built")
+    deliver = partial(deliver, allows_machine=allow_machine)
+    first, look, is_deployed = source, None, False
     try:
-        _report(client, accepted, delivery, detach=detach)
+        while True:  # each further turn follows a correction that the user has agreed to, or that is made only once
+            with suppress(CorrectedError):
+                with _written_files(source):
+                    delivery = deliver(source)  # mounted paths may contain the written file
+                    if steps := steps and _first_steps(delivery.source, allows_machine=allow_machine):
+                        command = "zlayer ship" + " --allow-machine" * (allow_machine or _MACHINE in steps)
+                        click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  {command}", err=True)
+                        return 1
+                    if not images_from:
+                        _confirm_unbuilt(client, source, dialog)
+                    accepted, is_deployed = _deploy(delivery, dialog), True
+                if images_from:
+                    dialog.say(f"taken     {accepted.taken}; nothing is built")
+                look = look or _choose_look(client, first, accepted, dialog, is_port_given=port is not None)
+                _report(client, accepted, delivery, look, detach=detach)
+                return 0
+            source = read_project(reading(file=source.path))
+            if look is not None:
+                look.source = source
     finally:
-        if source.made_from is not None:
-            dialog.say(_describe_written(source, source.made_from))
-    return 0
+        if is_deployed and first.made_from is not None:
+            dialog.say(_describe_written(first, first.made_from))
 
 
-def _report(client: ApiClient, accepted: DeploymentDetails, delivery: Delivery, *, detach: bool) -> None:
-    for report in accepted.copied:
-        click.echo(f"copied    {printable(report)}", err=True)
+def _deploy(delivery: Delivery, dialog: Dialog) -> DeploymentDetails:
+    """Raises CorrectedError if the user has agreed to keep the files that the deploy would delete."""
+    try:
+        return delivery.deploy()
+    except RefusedFilesError as refusal:
+        from zlayer.cli.ship.looks.corrections import offer_to_keep  # slow to import
+
+        offer_to_keep(delivery.source, refusal.risks, dialog)
+        raise
+
+
+def _choose_look(
+    client: ApiClient, source: Source, accepted: DeploymentDetails, dialog: Dialog, *, is_port_given: bool
+) -> "FirstLook | None":
+    """Return the checks of a first ship. A compose file states its ports and volumes itself."""
+    is_first = accepted.is_changed and accepted.revision == 1 and not source.environment
+    if not is_first or source.compose_files or source.needs is not None or not shared_builds(source.parse()):
+        return None
+    from zlayer.cli.ship.looks.first_look import FirstLook  # slow to import
+
+    return FirstLook(client, source, dialog, is_port_given=is_port_given)
+
+
+def _report(
+    client: ApiClient, accepted: DeploymentDetails, delivery: Delivery, look: "FirstLook | None", *, detach: bool
+) -> None:
+    for copied in accepted.copied:
+        click.echo(f"copied    {printable(copied)}", err=True)
     for warning in accepted.warnings:
         click.echo(f"warning: {warning}", err=True)
     if detach:
         click.echo(f"{accepted.name} revision {accepted.revision}")
     else:
         without_page = delivery.sites.without_page if delivery.sites is not None else set()
-        follow_deploy(client, accepted, report=ShipReport(client, accepted, delivery.submitted_at, without_page))
+        report = ShipReport(client, accepted, delivery.submitted_at, without_page, look)
+        follow_deploy(client, accepted, report=report)
 
 
 def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:

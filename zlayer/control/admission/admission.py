@@ -50,6 +50,7 @@ from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
+from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.workload import fingerprint
 from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache, find_written
 
@@ -172,6 +173,12 @@ class Admission:
         written = {name: find_written(stored.tables, stored.cache, (asked.key, name)) for name in names}
         engines = {name: record.engine for name, record in written.items() if record is not None}
         return find_spec_losses(before.spec if before is not None else None, asked, names, engines)
+
+    def locate_volumes(self, deployment: str) -> dict[VolumeKey, NodeId]:
+        """Return the node of each volume of the deployment with this key, also of those that no service uses."""
+        stored = self._changes.read()
+        volumes = stored.cache.snapshot(stored.tables.volumes).items()
+        return {key: node for key, record in volumes if key[0] == deployment and (node := record.value.node)}
 
     def find_undo_risks(self, earlier: Deployment) -> tuple[Loss, ...]:
         """Return the services whose image in `earlier` may be unable to read their present data."""

@@ -78,7 +78,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Deployment": "version name services generated",
         "Service": "name rtype image command user resources files network endpoints scale depends health init errors "
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
-        "keep_files "
+        "keep_files disposable "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords data_place restart like_docker no_new_privileges groups stdin granted "
         "borrowed restarts secrets static",

@@ -1,14 +1,16 @@
 """Finds data that a lost disk would take with it: failed or missing backups, lost targets, broken standbys. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
+from zlayer.model.allocation import AllocationStatus
+from zlayer.model.deployment import Deployment
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
 from zlayer.model.storage.former_data import MAY_BE_NEWER, REJOINED, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
-from zlayer.model.storage.own_files import describe_unmounted
+from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unkept, describe_unmounted
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
@@ -247,10 +249,21 @@ def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Findin
 
 
 def find_unmounted_databases(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the services whose containers have a database outside their volumes."""
+    """Yield the services whose containers have a database outside their volumes; with `disposable`, any data."""
     for deployment, observed in status.records.items():
         for service, views in observed.views.items():
-            statuses = (view.status for view in views if view.status and view.allocation.desired != "stopped")
-            if path := min((path for one in statuses for path in one.unmounted_databases), default=""):
-                name, (warning, fix) = f"{deployment}/{service}", describe_unmounted(path)
+            statuses = [view.status for view in views if view.status and view.allocation.desired != "stopped"]
+            warning, fix = _describe_unmounted_data(observed.record.spec, service, statuses)
+            if warning:
+                name = f"{deployment}/{service}"
                 yield _of_service(name, "no-volume")(subject=name, summary=f"{name}: {warning}", command=fix)
+
+
+def _describe_unmounted_data(spec: Deployment, service: str, statuses: Sequence[AllocationStatus]) -> tuple[str, str]:
+    databases = sorted(path for one in statuses for path in one.unmounted_databases)
+    if lock := next((path for path in databases if path.endswith(POSTGRES_LOCK)), ""):
+        return describe_unmounted(lock)
+    reported = [files for one in statuses for files in one.unmounted_data if files.has_database or not spec.branch]
+    if reported and service in spec.services:
+        return describe_unkept(spec.name, spec.services[service], reported)
+    return describe_unmounted(databases[0]) if databases else ("", "")  # from a node of an earlier release

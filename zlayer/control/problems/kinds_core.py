@@ -52,7 +52,7 @@ KINDS: Mapping[str, Kind] = {
     "stray-data": Kind(""),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(
-        "{} has no database outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False
+        "{} has no data outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False
     ),
     "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
     "images": Kind("{} has all uploaded images"),

@@ -64,10 +64,6 @@ _UPLOADS = (
     rf"[^\n\"']*{_JOINED}[\"']([\w./-]+)[\"'][ ),;}}]*$",
 )
 _TAKES_FILES = r"(?i)multer|formidable|busboy|fileupload|multipart|request\.files|(Upload|Form|write)File|FileField"
-_RECEIVES_FILES = (
-    r"multer|formidable|busboy|multiparty|fileupload|fastify.multipart|request\.(files|FILES)|\bUploadFile\b"
-    r"|FileField|FormFile\(|Multipart(Form|Reader)"
-)
 # A folder before the name of an uploaded file, or as multer's destination
 _BEFORE_NAME = rf"""{_JOINED}["']([\w./-]*\w)(?:/?["'] *,|/["'] *\+) *[\w.(]+\.(?:[fF]ile|original|)name\b"""
 _IN_CALLBACK = r"""destination[^"']*cb\(null, *()["']([\w./-]+)["']\)"""
@@ -131,7 +127,6 @@ def find_data(project: Project, app: App, names: Collection[str], examples: Mapp
     if re.search("sqlite|libsql", " ".join(app.packages)) or project.locate("sqlite"):
         _find_sqlite(project, app, {name: examples.get(name, "") for name in sorted(names)})
     _find_uploads(project, app, examples)
-    _warn_of_other_files(project, app)
 
 
 def _adapt_url(project: Project, app: App, engine: str, value: str) -> str:
@@ -175,8 +170,6 @@ def _find_sqlite(project: Project, app: App, variables: Mapping[str, str]) -> No
         add_volume(project, app, "instance", "flask")
     if origins:
         add_volume(project, app, DATA, f"SQLite, {origins[0]}")
-    elif not app.volumes and "db" not in app.databases and project.locate("sqlite"):
-        app.losses.append("the path of the SQLite file is unknown, so each ship deletes it. Try: add `volumes`")
 
 
 def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> None:
@@ -206,22 +199,6 @@ def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> No
                 and not _has_code(project, path)
             ):
                 add_volume(project, app, path, file)
-
-
-def _warn_of_other_files(project: Project, app: App) -> None:
-    writes = r"lowdb|nedb|json-server|TinyDB|writeFile.*JSON\.stringify|\b(json|pickle)\.dump\(|shelve\.open"
-    if not {*app.volumes} - {DATA}:  # otherwise these calls probably store the uploads
-        writes += (
-            r"""|[wW]riteFile|appendFile|createWriteStream|os\.Create\(|\bopen\((.*[,=] *)?["'][wax]b?\+?["']"""
-            r"|\.save\(.*path|\.write_(text|bytes)\(|\.to_csv\(|Bun\.write\(|os\.OpenFile\("
-        )
-        if file := project.locate(_RECEIVES_FILES):
-            app.losses.append(f"{file} takes uploads; if it stores them, each ship deletes them. Try: add `volumes`")
-    elif not app.settings and (file := project.locate(_RECEIVES_FILES)):
-        app.warnings.append(f"{file} takes uploads. Check that it stores them in {' or '.join(app.volumes)}")
-    stores = app.packages & {"json-server", "lowdb", "nedb", "level", "tinydb"}
-    if file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))") or min(stores, default=""):
-        app.losses.append(f"{file} writes files, which each ship deletes. Try: add their folder to `volumes`")
 
 
 def _resolve(project: Project, file: str, literal: re.Match[str]) -> str:

@@ -68,7 +68,9 @@ def describe_app(app: App) -> Iterator[str]:
         yield f"data      a volume for {path} ({app.origins[path]}){', whose files are public' * is_public}"
     if app.has_sqlite:
         yield "data      SQLite starts empty: no local database is sent"
-    if not app.site:
+    if app.guards_files:
+        yield "data      a later ship stops before it deletes data that the app writes outside of volumes"
+    elif not app.site:
         yield "data      each ship deletes the files that the app writes outside of volumes"
     if generated := [name for name, value in app.env.items() if value.startswith("$R:")]:
         yield f"secrets   {', '.join(generated)} {'are' if generated[1:] else 'is'} generated"
@@ -76,4 +78,4 @@ def describe_app(app: App) -> Iterator[str]:
         yield f"public    {', '.join(app.args)}: the build fixes the values"
     if app.unset:
         yield f"not set   {', '.join(app.unset)}: zlayer.yaml shows how to set them"
-    yield from (f"warning: {text}" for text in dict.fromkeys([*app.warnings, *app.losses]))
+    yield from (f"warning: {text}" for text in dict.fromkeys(app.warnings))

@@ -22,6 +22,7 @@ def read_go(project: Project, app: App) -> None:
     minor = max(_LEAST_MINOR, int(find(r"^go 1\.(\d{1,3})", module) or 0))
     app.packages = {*re.findall(r"\.\w{2,3}/([\w-]+/[\w-]+)", module)}
     app.base, app.title, app.lock = "debian:13-slim", f"an app in Go 1.{minor} (go.mod)", "go.mod"
+    app.has_web_framework = bool(project.locate(r"ListenAndServe|gin-gonic/gin|labstack/echo|gofiber/fiber"))
     app.port = int(project.find(r'"(?:0\.0\.0\.0)?:(\d{2,5})"') or 8080)
     has_downloads = project.select("go.sum") and not project.match("^vendor/") and "=> ." not in module
     app.stage = [

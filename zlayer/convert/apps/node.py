@@ -112,6 +112,7 @@ def read_node(project: Project, app: App) -> None:
     framework = next((row for row in _FRAMEWORKS if row.package in app.packages), _Framework("", "an app"))
     major, origin = _find_major(project, app, package)
     app.base, app.title = f"node:{major}-slim", f"{framework.title} on Node.js {major} ({origin})"
+    app.has_web_framework = bool(framework.package)
     has_members = re.search(r"(?m)^packages:", project.read("pnpm-workspace.yaml")) or package.workspaces
     members = [name.removesuffix(f"/{FILE}") for name in project.match(r"/package\.json$")] if has_members else []
     run = _install(project, app, package, needs_source=bool(members), major=int(major))

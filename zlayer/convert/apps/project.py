@@ -41,6 +41,7 @@ class App(msgspec.Struct):
     build: list[str] = []  # shell commands that run after the source is copied
     is_bundled: bool = False  # the build may compile variables into its output
     port: int = 8000
+    has_web_framework: bool = False
     site: str = ""  # the output folder of a static site
     static: dict[str, object] = {}  # further fields of its `static`
     processes: dict[str, str] = {}  # shell commands by service, and RELEASE
@@ -60,7 +61,13 @@ class App(msgspec.Struct):
     media: tuple[str, str] | None = None  # URL path and folder of public uploads
     settings: str = ""  # the text of Django's settings module
     warnings: list[str] = []
-    losses: list[str] = []  # warnings of data outside of volumes, which later ships repeat
+    guards_files: bool = False  # its services get `disposable`
+
+    @property
+    def may_be_worker(self) -> bool:
+        """Whether `web` is only the command that starts the app, and nothing shows that it serves requests."""
+        is_declared = self.origins.get(WEB, "").startswith(("Procfile", "render.yaml", "fly.toml"))
+        return WEB in self.processes and not (is_declared or self.has_web_framework)
 
     def add_process(self, name: str, command: str, origin: str) -> None:
         """Add a process, unless an earlier source has declared it."""

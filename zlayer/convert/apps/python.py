@@ -75,6 +75,7 @@ def read_python(project: Project, app: App) -> None:
         raise InvalidError(f"{file} would show a debugger to visitors", fix="turn it on only by a variable")
     version, origin = _find_version(project, app, meta, is_pinned="lock" in app.lock or "==" in "".join(lines))
     app.base, app.title = f"python:{version}-slim", f"{title} on Python {version} ({origin})"
+    app.has_web_framework = title != "an app"
     web = project.with_scripts(app.processes.get(WEB, ""))
     app.port = int(find(r"(?:port[ =]|(?:-b|--bind)[ =]\S*:)(\d{2,5})\b", web) or 8000)
     commands = " ".join([web, *app.processes.values()])

@@ -10,10 +10,10 @@ from zlayer.config import SpecLimits
 from zlayer.convert.apps.project import COPY, OWN_HOST, OWN_URL, RELEASE, WEB, App
 from zlayer.convert.apps.variables import PUBLIC, STAND_IN, name_secret
 from zlayer.convert.service_draft import service_name
+from zlayer.model.deployment import WRITTEN_DOCKERFILE
 from zlayer.spec.flow import quote_text, to_flow_style
 
-DOCKERFILE = "zlayer.Dockerfile"  # Railway and Render would build the user's present production from `Dockerfile`
-WARNING = "# warning: "
+DOCKERFILE = WRITTEN_DOCKERFILE  # Railway and Render would build the user's present production from `Dockerfile`
 NO_VALUE = "  # not in .env"
 _DEBIAN = {  # what a package needs to compile or to load
     **dict.fromkeys(("psycopg2", "django-heroku"), "gcc libc6-dev libpq-dev"),
@@ -114,8 +114,6 @@ def write_deployment(app: App, name: str, endpoints: Sequence[Mapping[str, objec
         services[service][1:1] = ["# The app demands TLS. This key is public, so it adds no protection"] * (
             "command" in database
         )
-    lines += ["# Each ship repeats these warnings until you delete them"] * bool(app.losses)
-    lines += [WARNING + re.sub(r"[^ -~]", "?", text) for text in app.losses]
     lines.append("services:")
     for service, fields in services.items():
         lines += [f"  {quote_text(service)}:", *(f"    {field}" for field in fields)]
@@ -177,6 +175,8 @@ def _write_process(app: App, name: str) -> Iterator[str]:
         if name != WEB and re.search(r"\b(beat|clock|scheduler|cron)\b| -B\b", f"{name} {app.processes[name]}"):
             yield "update: {strategy: recreate}  # two schedulers would start each task twice"
     yield "init_process: true"
+    if app.guards_files and name not in app.schedules:
+        yield "disposable: []  # paths outside of volumes whose files a ship may delete"
 
 
 def _write_state(app: App, deployment: str, service: str, *, is_shared: bool) -> Iterator[str]:

@@ -1,8 +1,11 @@
 """The files that a container writes outside its volumes. Pure."""
 
+from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 
-from zlayer.model.deployment import Service, Volume
+from zlayer.model.deployment import AdaptiveScale, FixedScale, Service, Volume
+from zlayer.model.storage.data_files import DataPath, FilesAtRisk, Remedy, name_paths, plan_remedies
+from zlayer.model.storage.data_files_core import PathPatterns
 
 POSTGRES_LOCK = "postmaster.pid"  # in the data folder of a running server
 
@@ -35,3 +38,41 @@ def describe_unmounted(path: str) -> tuple[str, str]:
         f"if {folder} has only data, add `volumes: [{{name: data, target: {str(folder)!r}}}]`, which starts with these "
         "files; else let the app keep the database in a folder of its own",
     )
+
+
+def describe_unkept(deployment: str, service: Service, reported: Iterable[DataPath]) -> tuple[str, str]:
+    """Return the warning about the data that a service's replicas have last reported, and its remedies. Empty: the
+    service's present definition covers all of it."""
+    disposable = PathPatterns.at_root(service.disposable or ())
+    unique = {one.path: one for one in reported if one.has_database or service.disposable is not None}
+    paths = [one for path, one in sorted(unique.items()) if not (is_mounted(service, path) or disposable.covers(path))]
+    if not paths:
+        return "", ""
+    names, targets = [one.name or "" for one in service.volumes], [one.target for one in service.volumes]
+    remedies = plan_remedies(paths, names, targets, per_replica=asks_for_several(service))
+    fix = describe_risk(deployment, service, remedies).fix
+    if database := next((one.example or one.path for one in paths if one.has_database), ""):
+        return f"the SQLite database {database} is in no volume, so each new container starts without it", fix
+    return f"the data in {name_paths(paths)} is in no volume, so a restart or a move deletes it", fix
+
+
+def describe_risk(deployment: str, service: Service, remedies: Sequence[Remedy]) -> FilesAtRisk:
+    """Return the remedies with what their texts need to know of the service."""
+    return FilesAtRisk(
+        deployment=deployment,
+        service=service.name,
+        remedies=tuple(remedies),
+        disposable=service.disposable or (),
+        has_volumes=bool(service.volumes),
+    )
+
+
+def asks_for_several(service: Service) -> bool:
+    """Return whether the file's `scale` rules out a volume with one writer. The default scale yields to that."""
+    match service.scale:
+        case FixedScale(replicas=replicas):
+            return replicas > 1
+        case AdaptiveScale(max=most):
+            return most > 1 and service.scale != AdaptiveScale()
+        case _:
+            return False

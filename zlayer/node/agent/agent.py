@@ -7,7 +7,7 @@ not empty.
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -34,6 +34,7 @@ from zlayer.model.security.certificates import NodeCertificates, SealedCertifica
 from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 from zlayer.model.storage.continuous import LAST_UPLOAD_S
+from zlayer.model.storage.data_files import DataFiles
 from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey
 from zlayer.node.agent.container.secret_values import secret_values
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
@@ -304,6 +305,16 @@ class Agent:
                 return replica.state.assignment
         return None
 
+    def find_former(self, allocation: Allocation) -> ReplicaState | None:
+        """Return the newest replica on this node that has run an earlier revision of the allocation's service."""
+        service, earlier = (allocation.deployment, allocation.service, ""), {}
+        for replica in self._replicas.values():
+            other = replica.state.assignment.allocation
+            is_same = (other.deployment, other.service, other.run) == service
+            if is_same and other.revision < allocation.revision and replica.state.started_at is not None:
+                earlier[other.revision] = replica.state
+        return earlier[max(earlier)] if earlier else None
+
     def other_services(self, allocation: Allocation) -> tuple[Assignment, ...]:
         """Return the allocations of the deployment's other services on this node."""
         assignments = (replica.state.assignment for replica in self._replicas.values() if not replica.has_ended)
@@ -545,6 +556,14 @@ class Agent:
         """Report inside the `with` that a command runs in a replica of this node."""
         replica = self._replicas.get(allocation)
         return contextlib.nullcontext() if replica is None else replica.running_command()
+
+    async def find_data_files(
+        self, allocation: AllocationId, disposable: Collection[str], volumes: Collection[str]
+    ) -> DataFiles:
+        """Return the data that a replica has outside its volumes. Raises HostError."""
+        if (replica := self._replicas.get(allocation)) is None:
+            raise HostError("this node does not run the replica now", where=allocation)
+        return await replica.files.find_data(disposable, volumes)
 
     def find_uploads(self, allocation: AllocationId) -> ReplicaUploads | None:
         """Return the continuous backup of a replica of this node."""

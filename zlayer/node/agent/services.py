@@ -17,7 +17,7 @@ from zlayer.model.network import Attachment, Policy
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.network.dns import NodeDns
-from zlayer.node.agent.replica.state import StateFolder
+from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.images import Images
 from zlayer.node.network import NodeNetwork
 from zlayer.node.runtime import Runtime
@@ -62,6 +62,9 @@ class NodeReplicas(Protocol):
 
     def find_successor(self, allocation: Allocation) -> Assignment | None:
         """Return the later allocation of the same replica number that is to run on this node."""
+
+    def find_former(self, allocation: Allocation) -> ReplicaState | None:
+        """Return the newest replica on this node that has run an earlier revision of the allocation's service."""
 
     def other_services(self, allocation: Allocation) -> tuple[Assignment, ...]:
         """Return the allocations of the deployment's other services on this node."""

@@ -102,7 +102,6 @@ FINDINGS = [
     (DJANGO | {"media/default.png": ""}, "later ships do not update them"),
     (DJANGO, " && mkdir -p /app/media"),
     (GO | {"a.go": 'r.ParseMultipartForm(1)\nos.MkdirAll("./uploads", 0o755)'}, "a volume for /app/uploads"),
-    (GO | {"a.go": "os.Create(name)"}, "a.go writes files"),
     (node("pg", start="node a") | {"a.js": "new pg.Pool()"}, 'PGPASSWORD: "${URL:db.password}"'),
     (HELLO | {"a.js": "env.RAILWAY_STATIC_URL"}, 'RAILWAY_STATIC_URL: "${HOST:web}"'),
     (HELLO | {"a.js": "envsafe({\n  REGION: str(),\n  SIZE: num({\n default: 1}),\n})"}, "not set   REGION:"),
@@ -116,10 +115,7 @@ FINDINGS = [
         {"requirements.txt": "", "src/pyproject.toml": "project.dependencies = ['a']", "src/a.py": "app = FastAPI()"},
         "install -r src/pyproject.toml",
     ),
-    (HELLO, "each ship deletes the files that the app writes outside of volumes"),
-    (FLASK | {"a.py": "f = request.files['f']\nf.save(f.filename)"}, "a.py takes uploads"),
-    (HELLO | {"a.js": "multer({dest: folder})"}, "a.js takes uploads"),
-    (node("json-server", start="json-server db.json"), "json-server writes files"),
+    (HELLO, "a later ship stops before it deletes data"),
     (FLASK | {"a.py": "request.files\np = join(app.root_path, 'static/pics', f.filename)"}, "for /app/static/pics"),
     (GO | {"a.go": 'c.FormFile("f")\nc.SaveUploadedFile(f, "./inbox/"+f.Filename)'}, "for /app/inbox"),
     (HELLO | {"a.js": "multer({destination: (q, f, cb) => cb(null, 'img'), filename})"}, "for /app/img"),
@@ -135,7 +131,6 @@ FINDINGS = [
     (HELLO | {"package-lock.json": '{"lockfileVersion": 1}'}, "--legacy-peer-deps"),
     (HELLO | {"package.json": package(engines={"pnpm": "^9"}), "pnpm-lock.yaml": "lockfileVersion: '9.0'"}, "pnpm@9"),
     (node(start="node a", build="cd client && npm ci && npm run build"), "npm_config_include=dev"),
-    (HELLO | {"a.js": "multer({dest: 'files/'})", "b.js": "writeFileSync(a, JSON.stringify(b))"}, "b.js writes files"),
     (DJANGO | {"more.py": "SIMPLE_JWT = {'SIGNING_KEY': SECRET_KEY}"}, '["SIGNING_KEY"] = SECRET_KEY'),
 ]
 
@@ -311,11 +306,11 @@ def test_a_later_ship_names_what_has_changed(shop: Path, change: dict[str, str],
     assert (expected in everything(source), bool(source.remarks), source.files) == (True, bool(expected), {})
 
 
-def test_each_ship_repeats_a_warning_of_lost_files_until_its_comment_is_deleted(shop: Path) -> None:
-    written = texts(read(shop, HELLO | {"a\n.js": "writeFileSync(name, text)"}))
-    assert ".js writes files, which each ship deletes" in everything(read(shop, written))
-    lines = [line for line in written["zlayer.yaml"].splitlines() if not line.startswith("# warning:")]
-    assert read(shop, {"zlayer.yaml": "\n".join(lines)}).remarks == ()
+def test_no_ship_advises_a_volume_for_the_folder_of_the_code(shop: Path) -> None:
+    source = read(shop, HELLO | {"a.js": "writeFileSync(name, text)"})
+    assert "warning" not in everything(source)
+    earlier = "# warning: a.js writes files, which each ship deletes. Try: add their folder to `volumes`\n"
+    assert read(shop, texts(source) | {"zlayer.yaml": earlier + source.text}).remarks == ()
 
 
 @pytest.mark.parametrize("line", ["account.json", "!account.json"])

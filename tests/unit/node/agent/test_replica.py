@@ -208,6 +208,9 @@ class FakeReplicas:
     def find_successor(self, allocation: Allocation) -> None:
         return None
 
+    def find_former(self, allocation: Allocation) -> None:
+        return None
+
     def other_services(self, allocation: Allocation) -> tuple[()]:
         return ()
 

@@ -24,6 +24,7 @@ from zlayer.convert.apps.writing import DOCKERFILE, write_deployment, write_dock
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.api import DeploymentProgress, NodeView
 from zlayer.model.edge.address_hosts import url_host
+from zlayer.model.editions import INTRODUCED_IN
 
 _ADD_HOST = "zlayer ship --host NAME"
 
@@ -51,6 +52,7 @@ def read_new_app(reading: Reading) -> Source:
         folder.project, reading.file.name, Values(name, local, deployed.view.secrets, may_copy, may_connect)
     )
     app.port = reading.find_port([app.port])
+    app.guards_files = not app.site and (client is None or _may_guard_files(deployed))
     endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
     remarks += add_address_site(client, endpoints) if client is not None else ()
     address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
@@ -62,9 +64,14 @@ def read_new_app(reading: Reading) -> Source:
     written = {path: text, **make_missing_files(folder, app)}
     if folder.path / DOCKERFILE not in written:
         remarks += (f"kept      {DOCKERFILE}: delete it to have it written again",)
-    return add_secrets(
-        Source(path, text, reading.file, remarks, deployed=deployed, files=written, is_guessed=True), secrets
-    )
+    source = Source(path, text, reading.file, remarks, deployed=deployed, files=written, is_guessed=True)
+    return add_secrets(replace(source, may_be_worker=app.may_be_worker), secrets)
+
+
+def _may_guard_files(deployed: Deployed) -> bool:
+    """Return whether the cluster knows `disposable`, and no script relies on a deployment without that field."""
+    is_known = deployed.keeps_origins and deployed.view.edition >= INTRODUCED_IN["Service.disposable"]
+    return is_known and (not deployed.is_running or any("disposable" in one for one in deployed.services.values()))
 
 
 def make_missing_files(folder: AppFolder, app: App) -> dict[Path, str]:

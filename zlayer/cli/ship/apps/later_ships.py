@@ -17,7 +17,7 @@ from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.apps.detect import detect_app
 from zlayer.convert.apps.project import find
 from zlayer.convert.apps.variables import NEVER_COPIED, OWN_ADDRESS, PUBLIC, Values, is_remote_database, name_secret
-from zlayer.convert.apps.writing import DOCKERFILE, NO_VALUE, WARNING
+from zlayer.convert.apps.writing import DOCKERFILE, NO_VALUE
 from zlayer.errors import InvalidError, SpecError
 from zlayer.model.deployment import Deployment
 from zlayer.spec.flow import quote_text, to_flow_style
@@ -45,7 +45,6 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     text, ignored = (files.get(folder.path / name) or folder.project.read(name) for name in needed[:2])
     remarks += [f"writing   {path.name} again" for path in files]
     warnings = [*_check_files(folder, text, ignored), *_check_arguments(source, text)]
-    warnings += [f"{one}; then delete this line in {FILE}" for one in re.findall(f"(?m)^{WARNING}(.*)", source.text)]
     remarks += [f"warning: {warning}" for warning in warnings]
     remarks += _name_new_variables(source, local, env_files)
     source = replace(source, remarks=tuple(remarks), files=files, is_guessed=True)

@@ -34,6 +34,7 @@ from zlayer.model.storage.data import (
     SourceLogin,
 )
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.own_files import POSTGRES_LOCK
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.continuous.replays import Replays
@@ -63,8 +64,8 @@ from zlayer.node.agent.data.volume_files import (
     merge_staged,
     read_layout,
 )
+from zlayer.node.agent.volumes.data_files import find_data_files
 from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
-from zlayer.node.agent.volumes.own_files import find_sqlite_files
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
@@ -323,7 +324,8 @@ class NodeData:
     async def find_sqlite(self, volume: VolumeKey) -> tuple[str, ...]:
         """Return the paths of some SQLite databases in a volume. Raises HostError."""
         folder = await run_in_volume_thread(self._folders.mount, volume)
-        return await run_in_volume_thread(find_sqlite_files, folder) if folder is not None else ()
+        databases = (await run_in_volume_thread(find_data_files, folder)).databases if folder is not None else ()
+        return tuple(path for path in databases if not path.endswith(POSTGRES_LOCK))
 
     async def clean(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove these snapshots, those of interrupted backups, and the data that only they use. Raises

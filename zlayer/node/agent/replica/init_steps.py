@@ -26,11 +26,11 @@ from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.container.start_check import build_checked_spec
 from zlayer.node.agent.health.health_tls import any_certificate
 from zlayer.node.agent.replica.init_core import InitProgress, after_try, remaining_s
+from zlayer.node.agent.replica.kept_files import KeptFiles
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.replica.sources import provide_sources
 from zlayer.node.agent.replica.state import ReplicaState
 from zlayer.node.agent.services import NodeServices
-from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
 from zlayer.node.images import StoredImage
 from zlayer.node.network import connect_inside, resolve_extra_hosts
 from zlayer.node.probes import Outcome, probe_http, probe_tcp
@@ -65,7 +65,8 @@ def with_command(assignment: Assignment, action: RunCommand) -> Assignment:
 class InitSteps:
     """The init steps of one attempt. When cancelled, running step containers continue; `stop` stops them."""
 
-    def __init__(self, record: ReplicaRecord, services: NodeServices, image: StoredImage) -> None:
+    def __init__(self, record: ReplicaRecord, services: NodeServices, image: StoredImage, files: KeptFiles) -> None:
+        self._files = files
         self._record = record
         self._services = services
         self._image = image
@@ -230,7 +231,7 @@ class InitSteps:
         files = await asyncio.to_thread(write_name_files, folder, assignment, attachment, nameservers)
         log_path = services.states.log_path(record.id, record.state.attempt)
         spec = await build_checked_spec(name, assignment, self._image, attachment, files, log_path, services)
-        await run_in_volume_thread(make_volumes, spec, services.paths)
+        await self._files.make_volumes(spec)
         await services.runtime.create(await provide_sources(spec, self._record, services))
         await services.runtime.start(name)
 

@@ -2,24 +2,33 @@
 
 import asyncio
 import logging
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from zlayer.base.volume_paths import list_volume
+from zlayer.errors import HostError
 from zlayer.model.allocation import Assignment
 from zlayer.model.deployment import Volume
-from zlayer.model.storage.own_files import added_volumes
+from zlayer.model.storage.data_files import DataFiles
+from zlayer.model.storage.own_files import POSTGRES_LOCK, added_volumes
 from zlayer.node.agent.container.host_access import volume_folder
+from zlayer.node.agent.replica.hidden_changes import load_layers
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
-from zlayer.node.agent.volumes.own_files import UPPER, LeftFiles, find_sqlite_files
-from zlayer.node.agent.volumes.volume_mounts import FindFormer, disk_image_path
+from zlayer.node.agent.volumes.data_files import find_data_files
+from zlayer.node.agent.volumes.own_files import UPPER, LeftFiles
+from zlayer.node.agent.volumes.volume_mounts import FindFormer, disk_image_path, make_volumes, run_in_volume_thread
 from zlayer.node.runtime import ContainerSpec
 
 log = logging.getLogger(__name__)
 
-FIRST_SEARCH_S = 10.0  # the pause between two searches for databases doubles from this
-LAST_SEARCH_S = 1800.0
+FIRST_SEARCH_S = 10.0  # the pause between two searches for data doubles from this
+LAST_SEARCH_S = 600.0  # with twice WATCH_S, it stays below the 15 minutes that docs/volumes.md promises
+WATCH_S = 60.0
+MAX_REPORTED = 5  # paths in a replica's status
 
 
 class KeptFiles:
@@ -31,6 +40,7 @@ class KeptFiles:
         allocation = record.state.assignment.allocation
         self._folder = services.states.files_of(allocation.id)
         self._left = LeftFiles(services.states.left_files_of(allocation))
+        self._layers: Sequence[Path] | None = None  # of the container's image; None: not read yet
         self._search_at = 0.0
         self._pause_s = FIRST_SEARCH_S
 
@@ -71,25 +81,70 @@ class KeptFiles:
         others = self._services.replicas.other_services(self._record.state.assignment.allocation)
         return frozenset(folder for other in others for folder in self._folders(other, other.service.volumes))
 
+    async def make_volumes(self, spec: ContainerSpec) -> tuple[Path | None, tuple[str, ...]]:
+        """Create and fill the volumes for the replica's container or an init step, whichever is first. Return the
+        lasting folder for the container's files, and the new volumes that only the image declares."""
+        allocation, services = self._record.state.assignment.allocation, self._services
+        predecessors, shared = services.replicas.ended_before(allocation), self.shared_volumes()
+        self._layers = spec.layers
+
+        def make() -> tuple[Path | None, tuple[str, ...]]:
+            services.states.take_over_volumes(allocation, predecessors)
+            lasting, find_former = self.prepare(spec, shared)
+            return lasting, make_volumes(spec, services.paths, find_former, self.left_for())
+
+        return await run_in_volume_thread(make)
+
+    async def find_data(self, disposable: Collection[str], volumes: Collection[str] = ()) -> DataFiles:
+        """Return the data that the container has outside its volumes now; see `find_data_files`. Raises HostError."""
+        if self._layers is None:  # an earlier process has created the container
+            self._layers = await load_layers(self._record.state, self._services)
+        if (layers := self._layers) is None:
+            raise HostError("the image of the replica cannot be read", where=self._record.container_id)
+        return await asyncio.to_thread(
+            lambda: find_data_files(self._upper(), layers, disposable=disposable, volumes=volumes)
+        )
+
     async def follow(self) -> None:
-        """Call this between the health checks: delete left files that are in a volume now, and search for databases."""
+        """Call this between the health checks: delete left files that are in a volume now, and search for data."""
         state, now = self._record.state, self._services.clock.now()
-        if state.health != "healthy" or state.assignment.allocation.run or now < self._search_at:
+        if state.health == "healthy" and not state.assignment.allocation.run and now >= self._search_at:
+            await asyncio.to_thread(self._remove_left_files)
+            await self._search()
+
+    async def watch(self) -> None:
+        """Search for data also while no health check passes, as in a sleeping replica. Never returns."""
+        while True:
+            await self._services.clock.sleep(WATCH_S)
+            assignment = self._record.state.assignment
+            is_due = self._services.clock.now() >= self._search_at + WATCH_S  # `follow` has precedence
+            if assignment.service.disposable is not None and not assignment.allocation.run and is_due:
+                await self._search()
+
+    async def _search(self) -> None:
+        service = self._record.state.assignment.service
+        self._search_at = self._services.clock.now() + self._pause_s
+        self._pause_s = min(2 * self._pause_s, LAST_SEARCH_S)
+        try:
+            found = await self.find_data(service.disposable or ())
+        except HostError as exc:
+            log.warning("written files not searched", extra={"allocation": self._record.id, "why": str(exc)})
             return
-        self._search_at, self._pause_s = now + self._pause_s, min(2 * self._pause_s, LAST_SEARCH_S)
-        own = self._folders(state.assignment, state.assignment.service.volumes)
+        # A PostgreSQL server without any volume is meant to be temporary
+        has_volume = service.writes_to_host or any(volume.name for volume in service.volumes)
+        databases = tuple(path for path in found.databases if has_volume or not path.endswith(POSTGRES_LOCK))
+        paths = [one for one in found.paths if one.has_database or service.disposable is not None][:MAX_REPORTED]
+        # Without examples, a further upload changes no record
+        stable = (one if one.has_database else msgspec.structs.replace(one, example="") for one in paths)
+        self._record.note_data(databases, tuple(stable))
 
-        def search() -> tuple[str, ...]:
-            try:
-                if not self._left.volumes().isdisjoint(own):
-                    self._left.remove()
-            except OSError as exc:
-                log.warning("files of the replaced replica not removed", extra={"why": str(exc)})
-            # A server without any volume is meant to be temporary
-            has_volume = bool(own) or state.assignment.service.writes_to_host
-            return find_sqlite_files(self._upper(), with_postgres=has_volume)
-
-        self._record.note_databases(await asyncio.to_thread(search))
+    def _remove_left_files(self) -> None:
+        assignment = self._record.state.assignment
+        try:
+            if not self._left.volumes().isdisjoint(self._folders(assignment, assignment.service.volumes)):
+                self._left.remove()
+        except OSError as exc:
+            log.warning("files of the replaced replica not removed", extra={"why": str(exc)})
 
     def _upper(self) -> Path:
         lasting = self._folder / UPPER

@@ -31,6 +31,7 @@ from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_watch import HealthWatch
 from zlayer.node.agent.health.listening_ports import watch_ports
 from zlayer.node.agent.replica.freezer import Freezer
+from zlayer.node.agent.replica.hidden_changes import HiddenChanges
 from zlayer.node.agent.replica.image_pull import pull_image
 from zlayer.node.agent.replica.init_core import InitProgress
 from zlayer.node.agent.replica.init_steps import InitSteps, step_container
@@ -45,10 +46,10 @@ from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import suggest_volume
 from zlayer.node.agent.volumes.redis_files import adapt_redis_files
-from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
+from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.images import StoredImage
 from zlayer.node.network import mesh_address, route_docker_dns
-from zlayer.node.runtime import ContainerSpec, ContainerState, Exit, Phase, Usage
+from zlayer.node.runtime import ContainerState, Exit, Phase, Usage
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +73,8 @@ class Replica:
         self._task_wake = Wakeup()  # wakes the task that checks or pauses the running container
         self.uploads = ReplicaUploads(self._record, services)
         self._freezer = Freezer(self._record, services, self._task_wake, self.uploads.catch_up)
-        self._files = KeptFiles(self._record, services)
+        self.files = KeptFiles(self._record, services)
+        self._hidden = HiddenChanges(self._record, services)
         self._assignment: Assignment | None = state.assignment
         self._image: StoredImage | None = None
         self._limits = ContainerLimits(self._record, services, self._wake)
@@ -206,7 +208,7 @@ class Replica:
             allocation = self._assignment.allocation if self._assignment is not None else None
             step, is_unwanted = self._next_step(), allocation is None or allocation.desired == "stopped"
             if is_unwanted:
-                self._files.leave_to_successor()
+                self.files.leave_to_successor()
             if step in ("rest", "end", "forget") and is_unwanted:
                 self._services.images.release(self._record.id)
                 await self._services.states.keep_volumes_for_successor(self.state.assignment.allocation)
@@ -326,6 +328,7 @@ class Replica:
             last_exit=self.state.exit or self.state.last_exit,
             message=f"pulling {assignment.service.image.name}",
         )
+        self._hidden.note_former()
         await self._services.states.prune_logs(record.id, self.state.attempt)
         self._image = await pull_image(record, self._services, self._wake, self._is_attempt_wanted)
 
@@ -343,7 +346,7 @@ class Replica:
 
     async def _initialize(self) -> None:
         assert self._image is not None  # noqa: S101  (the core asks for `pull` first)
-        steps = InitSteps(self._record, self._services, self._image)
+        steps = InitSteps(self._record, self._services, self._image, self.files)
         running = asyncio.create_task(steps.run(), name=f"init {self.container}")
         try:
             while not running.done() and self._is_attempt_wanted():
@@ -383,17 +386,9 @@ class Replica:
             files = await asyncio.to_thread(write_name_files, folder, assignment, attachment, nameservers)
             spec = await build_checked_spec(name, assignment, image, attachment, files, log_path, services)
             spec = msgspec.structs.replace(spec, cdi_devices=(*spec.cdi_devices, *gpus))
-            predecessors = services.replicas.ended_before(assignment.allocation)
-
-            shared = self._files.shared_volumes()
-
-            def prepare_volumes(spec: ContainerSpec) -> tuple[ContainerSpec, tuple[str, ...]]:
-                services.states.take_over_volumes(assignment.allocation, predecessors)
-                lasting, find_former = self._files.prepare(spec, shared)
-                new_targets = make_volumes(spec, services.paths, find_former, self._files.left_for())
-                return msgspec.structs.replace(spec, lasting=lasting), new_targets
-
-            spec, new_targets = await run_in_volume_thread(prepare_volumes, spec)
+            lasting, new_targets = await self.files.make_volumes(spec)
+            spec = msgspec.structs.replace(spec, lasting=lasting)
+            await self._hidden.check(spec.layers)
             for target in new_targets:
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
             if spec.mounts:
@@ -434,6 +429,7 @@ class Replica:
         """Supervise the running container until it exits or should no longer run."""
         waiting = asyncio.create_task(self._services.runtime.wait(self.container), name=f"wait {self.container}")
         ports_task = asyncio.create_task(self._watch_ports(), name=f"ports {self.container}")
+        files_task = asyncio.create_task(self.files.watch(), name=f"files {self.container}")
         health_task, watched_check = None, None
         try:
             while not waiting.done() and self._next_step() == "run":
@@ -457,7 +453,7 @@ class Replica:
         finally:
             if health_task is not None:
                 await cancel_and_wait(health_task)
-            await cancel_and_wait(waiting, ports_task)
+            await cancel_and_wait(waiting, ports_task, files_task)
         if not waiting.cancelled():  # only after the last probe, whose outcome would otherwise overwrite the exit
             await self._note_end(waiting)
 
@@ -483,7 +479,7 @@ class Replica:
                     self.state, self._services, self.container, self._health, first_request, self.status().pid
                 )
                 await health.turn(self._note_health, self._task_wake)
-                await self._files.follow()
+                await self.files.follow()
         finally:
             await first_request.close()
 

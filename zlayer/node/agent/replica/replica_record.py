@@ -17,6 +17,7 @@ from zlayer.model.allocation import AllocationStatus, EndCause, ExitRecord
 from zlayer.model.ids import AllocationId, ContainerId, container_id
 from zlayer.model.network import Attachment
 from zlayer.model.records import Level, StepTime, decided
+from zlayer.model.storage.data_files import DataPath
 from zlayer.node.agent.replica.init_core import InitProgress
 from zlayer.node.agent.replica.lifecycle_core import ReplicaFacts
 from zlayer.node.agent.replica.state import ReplicaState
@@ -54,6 +55,7 @@ class ReplicaRecord:
         self.keeps_data = False
         self._databases: tuple[str, ...] = ()
         self._is_grace_ending = False
+        self._data: tuple[DataPath, ...] = ()
         self._commands = 0  # that run in the container now
         self.is_routed = False  # the data plane has served a routing with this attempt
         self.routed_at: float | None = None  # set until the first request is reported
@@ -125,6 +127,7 @@ class ReplicaRecord:
             isolated=container_id(self.id, state.isolated) if state.isolated else "",
             keeps_data=self.keeps_data,
             unmounted_databases=self._databases,
+            unmounted_data=self._data,
             is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
             error=state.answer if state.health == "healthy" and state.answer and state.answer.is_error else None,
             takes_direct=True,
@@ -162,10 +165,10 @@ class ReplicaRecord:
             self._is_grace_ending = True
             self.report()
 
-    def note_databases(self, paths: tuple[str, ...]) -> None:
-        """Report the SQLite databases that the container has outside its volumes."""
-        if paths != self._databases:
-            self._databases = paths
+    def note_data(self, databases: tuple[str, ...], data: tuple[DataPath, ...]) -> None:
+        """Report the databases and other data that the container has outside its volumes."""
+        if (databases, data) != (self._databases, self._data):
+            self._databases, self._data = databases, data
             self.report()
 
     @property

@@ -138,7 +138,7 @@ class _Copier:
         for folder, path in folders:  # the list grows during the loop: a tree may be deeper than Python's stack allows
             with self._open(path) as target:
                 for entry in folder.entries():
-                    name = entry.place.name
+                    name = entry.name
                     inner = f"{path}/{name}"
                     if entry.is_folder:
                         os.mkdir(name, 0o700, dir_fd=target)

@@ -6,25 +6,18 @@ replica gets the folder again, and the volume is emptied, so that a later attemp
 """
 
 import contextlib
-import os
-import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import msgspec
 
 from zlayer.base import files
-from zlayer.base.volume_paths import list_volume, open_folder, open_path, remove_entry
-from zlayer.model.storage.own_files import POSTGRES_LOCK
+from zlayer.base.volume_paths import list_volume, open_folder, remove_entry
 from zlayer.node.agent.volumes.image_volumes import image_volume_name
+from zlayer.node.agent.volumes.linked_files import add_linked_files
 from zlayer.node.images import ImageEntry, look_up
 
 UPPER = "upper"  # as in node/runtime/bundle/overlay.py
-_SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
-_SQLITE_MAGIC = b"SQLite format 3\0"
-_SCRATCH = frozenset({"tmp", "cache", "caches", ".cache", "run", "node_modules", "__pycache__", ".pki"})
-MAX_SEARCHED = 5000  # entries
-MAX_DATABASES = 3
 
 
 class _Note(msgspec.Struct, frozen=True):
@@ -55,13 +48,13 @@ class LeftFiles:
         return frozenset(map(Path, self._read_note().volumes)) if self._upper.exists() else frozenset()
 
     def find(self, layers: Sequence[Path], image_volumes: Path, target: str) -> ImageEntry | None:
-        """Return what a container with these layers and files has at `target`. `image_volumes`: the folder with the
-        data of the volumes that only the image declares."""
+        """Return what a container with these layers and files has at `target`, and the files that the layers link to
+        there. `image_volumes`: the folder with the data of the volumes that only the image declares."""
         all_layers = (*layers, self._upper)
         entry: ImageEntry | None = _EntryWithVolumes("/", all_layers[::-1], image_volumes)
         for name in filter(None, look_up(all_layers, target)[0].split("/")):
             entry = entry.entry(name) if entry is not None and entry.is_folder else None
-        return entry
+        return add_linked_files(entry, layers, self._upper, target)
 
     def give_back(self, upper: Path, image_digest: str, shared: Collection[Path]) -> None:
         """Move the files to a new container of the image that wrote them, and empty the volumes that started with them,
@@ -100,43 +93,3 @@ class _EntryWithVolumes(ImageEntry, frozen=True):
             return _EntryWithVolumes(path, (volume,), self.image_volumes)
         found = super().entry(name)
         return None if found is None else _EntryWithVolumes(found.path, found.places, self.image_volumes)
-
-
-def find_sqlite_files(upper: Path, *, with_postgres: bool = False) -> tuple[str, ...]:
-    """Return the paths in the container of some SQLite databases that it has written, outside of folders for caches.
-    Blocks. The container may change its files meanwhile, so no link is followed.
-
-    `with_postgres`: also return the lock files of PostgreSQL.
-    """
-    found = []
-    with contextlib.suppress(OSError), open_folder(upper) as root:
-        for parts in _list_candidates(root):
-            with contextlib.suppress(OSError), open_path(root, parts[:-1]) as folder:
-                is_database = with_postgres if parts[-1] == POSTGRES_LOCK else _is_sqlite(parts[-1], folder)
-                if is_database and (path := "/" + "/".join(parts)).isprintable():
-                    found.append(path)
-    return tuple(sorted(found)[:MAX_DATABASES])
-
-
-def _list_candidates(root: int) -> Iterator[tuple[str, ...]]:
-    folders: list[tuple[str, ...]] = [()]
-    left = MAX_SEARCHED
-    for parts in folders:  # the list grows during the loop, the upper levels first
-        with contextlib.suppress(OSError), open_path(root, parts) as folder, os.scandir(folder) as entries:
-            for entry in entries:
-                if (left := left - 1) < 0:
-                    return
-                if not entry.is_dir(follow_symlinks=False):
-                    if entry.name.endswith(_SQLITE_SUFFIXES) or entry.name == POSTGRES_LOCK:
-                        yield (*parts, entry.name)
-                elif entry.name not in _SCRATCH:
-                    folders.append((*parts, entry.name))
-
-
-def _is_sqlite(name: str, folder: int) -> bool:
-    place = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)  # opening a device may change it
-    try:
-        is_file = stat.S_ISREG(os.fstat(place).st_mode)
-        return is_file and files.read_small_file(Path(f"/proc/self/fd/{place}"), len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
-    finally:
-        os.close(place)

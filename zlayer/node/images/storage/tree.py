@@ -30,6 +30,11 @@ class Entry(msgspec.Struct, frozen=True):
         return self.places[0]
 
     @property
+    def name(self) -> str:
+        """The last part of `path`."""
+        return self.path.rpartition("/")[2]
+
+    @property
     def is_folder(self) -> bool:
         return stat.S_ISDIR(self.place.lstat().st_mode)
 
