@@ -63,7 +63,7 @@ def find_data_files(
     search = _Search(volumes, time.monotonic() + timeout_s)
     image = ImageEntry("/", tuple(reversed(layers))) if layers else None
     with search.noting_failures(), open_folder(upper) as root:
-        search.walk(root, _Folder("/", image, "all", rules.PathPatterns.at_root(disposable), ""))
+        search.collect(root, _Folder("/", image, "all", rules.PathPatterns.at_root(disposable), ""))
     paths = sorted(search.list_paths(), key=lambda one: (one.path not in volumes, not one.has_database, one.path))
     return DataFiles(
         paths=tuple(paths[:MAX_PATHS]),
@@ -93,7 +93,7 @@ class _Search:
         except OSError as exc:
             self.is_complete &= exc.errno in _REMOVED_MEANWHILE
 
-    def walk(self, root: int, top: _Folder) -> None:
+    def collect(self, root: int, top: _Folder) -> None:
         """Collect the files, the upper levels first."""
         pending = deque([] if top.disposable.covers_all else [top])
         while pending and self._has_time():

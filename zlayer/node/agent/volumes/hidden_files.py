@@ -31,11 +31,11 @@ def find_hidden_changes(
         top, new = look_up(layers, target)
         old = None if former_layers is None else look_up(former_layers, target)[1]
         for path, entry in _list_changes(old, new, time.monotonic() + SEARCH_S):
-            present = _read_in_volume(root, path.removeprefix(f"{top}/"))
             is_program = is_code(path) and not path.endswith((".html", ".htm"))  # web servers bring a start page
-            if former_layers is None and (present is None or not is_program):
+            if former_layers is None and not is_program:
                 continue
-            if present != _read_in_image(entry):
+            present = _read_in_volume(root, path.removeprefix(f"{top}/"))
+            if (present is not None or former_layers is not None) and present != _read_in_image(entry):
                 hidden.append(make_printable(path))
             if len(hidden) > MAX_NAMED:
                 break
@@ -67,7 +67,7 @@ def _list_changes(
                 continue
             if any(entry is not None and entry.is_folder for entry in (was, now)):
                 pending.append((was, now))
-            elif _read_in_image(was) != _read_in_image(now):
+            elif was is None or now is None or _read_in_image(was) != _read_in_image(now):
                 yield (now or before[name]).path, now
 
 
