@@ -6,6 +6,8 @@ import pytest
 from rig.cli.source_apps import EXPRESS, HELLO, package, write_app
 
 from zlayer.api.routes.built_sites import check_output
+from zlayer.cli.ship.apps.first_ship import may_guard_files
+from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.looks.corrections import plan_keeping
@@ -13,6 +15,7 @@ from zlayer.cli.ship.looks.edits_core import change_port, remove_endpoints
 from zlayer.cli.ship.looks.ports_core import Finding, judge_ports
 from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.errors import InvalidError
+from zlayer.model.origins import OriginsView
 from zlayer.model.storage.data_files import DataPath, FilesAtRisk, plan_remedies
 from zlayer.model.storage.own_files import describe_risk
 from zlayer.model.why import PortSurvey
@@ -132,3 +135,13 @@ def test_each_correction_fits_the_files_that_ship_writes(tmp_path: Path, files: 
     assert list(plan_keeping(source, [find_risk(source, "web", DataPath(path="/app/a", kind="folder"))])) == [
         source.path
     ]
+
+
+@pytest.mark.parametrize(
+    ("edition", "running", "is_written"),
+    [(6, "", True), (5, "", False), (6, "services: {web: {}}", False), (6, "services: {web: {disposable: []}}", True)],
+)
+def test_neither_an_older_cluster_nor_an_existing_deployment_gets_the_field(
+    edition: int, running: str, is_written: bool
+) -> None:
+    assert may_guard_files(Deployed(OriginsView(edition=edition, spec=running), keeps_origins=True)) == is_written

@@ -52,7 +52,7 @@ def read_new_app(reading: Reading) -> Source:
         folder.project, reading.file.name, Values(name, local, deployed.view.secrets, may_copy, may_connect)
     )
     app.port = reading.find_port([app.port])
-    app.guards_files = not app.site and (client is None or _may_guard_files(deployed))
+    app.guards_files = not app.site and (client is None or may_guard_files(deployed))
     endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
     remarks += add_address_site(client, endpoints) if client is not None else ()
     address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
@@ -68,7 +68,7 @@ def read_new_app(reading: Reading) -> Source:
     return add_secrets(replace(source, may_be_worker=app.may_be_worker), secrets)
 
 
-def _may_guard_files(deployed: Deployed) -> bool:
+def may_guard_files(deployed: Deployed) -> bool:
     """Return whether the cluster knows `disposable`, and no script relies on a deployment without that field."""
     is_known = deployed.keeps_origins and deployed.view.edition >= INTRODUCED_IN["Service.disposable"]
     return is_known and (not deployed.is_running or any("disposable" in one for one in deployed.services.values()))

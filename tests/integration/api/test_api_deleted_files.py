@@ -1,0 +1,77 @@
+"""When a node's answer about data outside of volumes stops a deploy, against the real API, store and controllers."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from rig.control.control_plane import Answer, ControlPlane, serving
+
+from zlayer.api.routes import deleted_files
+from zlayer.errors import NotServedError
+from zlayer.link.work import FindDataFiles
+from zlayer.model.storage.data_files import DataFiles, DataPath
+
+FILE = """\
+version: v1
+deployment: shop
+services:
+  web:
+    image: {name: registry.test/web:v1}
+    disposable: []
+    update: {min_healthy_time: 0s}
+    stop: {grace: 0s, drain: 0s}
+    endpoints: [{name: web, protocol: http, host: shop.example.com, port: 80, expose: public}]
+environments:
+  preview: {host: "*.preview.example.net", allow: 10.0.0.0/8}
+"""
+NEXT = FILE.replace("web:v1", "web:v2")
+GUESTS = DataFiles(paths=(DataPath(path="/app/guests.json", kind="file"),))
+
+
+def answer_with(api: ControlPlane, result: DataFiles | Exception | None) -> list[FindDataFiles]:
+    """`result` None: the node hangs. Returns the list of the calls that it gets."""
+    calls: list[FindDataFiles] = []
+
+    async def answer(work: object) -> object:
+        if not isinstance(work, FindDataFiles):
+            return NotImplemented
+        calls.append(work)
+        if isinstance(result, Exception):
+            raise result
+        return result if result is not None else await asyncio.Event().wait()
+
+    api.answer = answer
+    return calls
+
+
+def warnings(answer: Answer) -> str:
+    return " ".join(answer.json["warnings"])
+
+
+@pytest.mark.parametrize("result", [None, NotServedError("older"), DataFiles(is_complete=False)], ids=repr)
+async def test_a_node_that_cannot_tell_gives_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, result: DataFiles | Exception | None
+) -> None:
+    monkeypatch.setattr(deleted_files, "ASK_S", 0.1 if result is None else deleted_files.ASK_S)
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        await api.deployed(FILE)
+        answer_with(api, result)
+        accepted = await api.deploy(NEXT)
+        assert (accepted.status, "shop/web may lose" in warnings(accepted)) == (201, True)
+
+
+async def test_only_a_replacement_asks_a_node_and_a_preview_only_warns(tmp_path: Path) -> None:
+    async def deploy_preview(text: str) -> Answer:
+        return await api.request("POST", "/api/v1/deployments", {"spec": text, "environment": "preview", "branch": "a"})
+
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        await api.deployed(FILE)
+        name = (await deploy_preview(FILE)).json["name"]
+        await api.until(lambda: api.deployments.get(name).status == "ready")
+        calls = answer_with(api, GUESTS)
+        assert ((await api.deploy(FILE.replace("[]", "[/app/other]"))).status, calls) == (201, [])
+        assert (await api.deploy(NEXT)).status == 409
+        accepted = await deploy_preview(NEXT)
+        assert (accepted.status, "/app/guests.json" in warnings(accepted)) == (201, True)
