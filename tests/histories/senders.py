@@ -10,6 +10,7 @@ After each ship, these rules are checked:
 6. No ship undoes one that began later.
 7. No stored revision and no output has the value of a secret.
 8. A project's only sender runs what Docker would run, once it agrees. A missing `.env` and a database's password stay.
+9. The app has exactly the variables that `env set` and `env rm` have left, with their values, after every command.
 """
 
 import contextlib
@@ -52,7 +53,10 @@ AWS = ', "~/.aws:/root/.aws:ro"'
 SOURCES = {".env": ("LEVEL", "API_TOKEN", "DB_PASSWORD", "HOOK_KEY"), "web.env": ("MAIL_HOST", "MAIL_PASSWORD")}
 DEFAULTS = {"API_TOKEN": "for-development"}
 USES = {"DB_PASSWORD": ("DATABASE_URL", "postgres://shop:%s@db/shop"), "HOOK_KEY": ("AUTH_HEADER", "Bearer %s")}
-SECRET = re.compile(r"(?:api_token|db_password|hook_key|mail_password|rotated)-\d+")
+SECRET = re.compile(r"(?:api_token|db_password|hook_key|mail_password|rotated|stored)-\d+")
+
+STORED = ("STRIPE_KEY", "LOG_LEVEL", "_private")  # variables of `zlayer env`
+ODD_ENDS = ("", " ", "\"a\" 'b'", "$HOME ${S:x} $$", "\nline\r\n", "\u00e4\U0001f511", "=#\\")
 
 
 class State(NamedTuple):
@@ -77,6 +81,8 @@ class History:
         self._is_head_deployed = False
         self._kills_app = seed % 2 == 1
         self._given: set[tuple[Sender, str]] = set()  # the secrets and ignored files that each has sent
+        self._stored: dict[str, str] = {}  # the model of rule 9
+        self._variables_random = random.Random(f"variables {seed}")
         self.counts: Counter[str] = Counter()
 
     def run(self) -> None:
@@ -92,6 +98,7 @@ class History:
                 for step in (*self._random.choices((*edits, self._set_secret, self._delete_setting), k=2), ship):
                     self._log.append(step.__name__)
                     step()
+                    self._change_variables()
             self._ship_copy_and_undo()
         except AssertionError as exc:
             raise AssertionError("\n".join((str(exc), *self._log))) from exc
@@ -174,6 +181,35 @@ class History:
         self._replaced.add(before.env["API_TOKEN"])
         server.call(server.plane.secrets.put(f"{self._name}-api-token", SecretRequest(text=self._new("rotated"))))
         server.call(server.plane.until(lambda: server.plane.deployments.record(self._name).revision > before.revision))
+
+    def _change_variables(self) -> None:
+        """Sometimes set or remove stored variables. Some of these changes are undone, or fail and are rolled back."""
+        chosen = self._variables_random
+        if chosen.random() < 0.7:
+            return
+        server, before, former = self._server, self._observe(), dict(self._stored)
+        sender, names = chosen.choice((self._laptop, self._colleague)), chosen.sample(STORED, chosen.randint(1, 2))
+        if former and chosen.random() < 0.3:
+            words = ["rm", self._name, *chosen.sample(sorted(former), 1)]
+            del self._stored[words[-1]]
+        else:
+            values = {name: f"stored-{chosen.randrange(10**6)}{chosen.choice(ODD_ENDS)}" for name in names}
+            words = ["set", self._name, "--service", "web", *(f"{name}={value}" for name, value in values.items())]
+            self._stored |= values
+        result = sender.type("env", *words)
+        self._log.append(f"--- {sender.home.name} env {words}: {result.code}\n{result.said}")
+        assert (result.code, self._observe().revision) == (0, before.revision + 1), "rule 9: one revision"
+        shown = f"{result.said} {sender.type('env', 'ls', self._name).said} {server.list_revisions(self._name)}"
+        assert not SECRET.search(shown), "rule 7"
+        way_back = chosen.choice(("", "", "undo", "roll back"))
+        if way_back:
+            self._log.append(way_back)
+            self._stored = former
+            if way_back == "undo":
+                server.call(server.plane.admission.undo(self._name, to=before.revision))
+            else:
+                server.roll_back(self._name, before.revision)
+            assert self._observe().env == before.env, "rule 9: the way back"
 
     def _clone(self) -> Sender:
         is_deployer = self._random.random() < 0.5
@@ -401,7 +437,9 @@ class History:
             raise AssertionError(f"rule 4: {exc}") from exc
         assert rows == self._rows, "rule 4: rows"
         assert {file: (data / file).read_text() for file in self._uploads} == self._uploads, "rule 4: files"
-        return State(server.revision(name), server.env(name), server.secrets(name), server.files(name, "/www"))
+        env = server.env(name)
+        assert {key: env[key] for key in STORED if key in env} == self._stored, f"rule 9: {env}, not {self._stored}"
+        return State(server.revision(name), env, server.secrets(name), server.files(name, "/www"))
 
     def _stop_app(self, data: Path) -> None:
         """A killed app leaves its newest rows in the journal."""

@@ -44,6 +44,7 @@ EXEMPT = {
         f"PUT {VOLUME}/copy",
         f"DELETE {VOLUME}/copy",
     ],
+    "changes only variables; `senders.py` has it as a step": ["POST /api/v1/deployments/{name}/variables"],
     "changes only what the proxy does": [f"POST {SERVICE}/{name}" for name in ("pause", "resume", "cache/purge")],
     "changes only the pace of a rollout": [
         f"POST /api/v1/deployments/{{name}}/{name}" for name in ("pause", "resume", "promote")

@@ -158,10 +158,15 @@ def never_take_back_a_secret(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(compose_source, "choose_removed", lambda *_: [])
 
 
+def keep_variables_in_a_rollback(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(revisions, "restore_variables", lambda *_: ())
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "rule"),
     [
+        (keep_variables_in_a_rollback, "9"),
         (store_no_origins_in_an_undo, "1"),
         (send_no_kept_from, "1: outdated"),
         (record_plain_passwords, "7"),

@@ -79,6 +79,7 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
     "zlayer rollout history": (TEXT,),
     "zlayer rollout status": (f"{TEXT} --no-wait",),
     "zlayer secret ls": ("",),
+    "zlayer env ls": (TEXT,),
     "zlayer sign-in ls": ("",),
     "zlayer spec dump": ("FILE",),
     "zlayer spec schema": ("",),

@@ -47,6 +47,7 @@ from zlayer.api.routes.services import ServiceRoutes
 from zlayer.api.routes.sessions import SessionRoutes
 from zlayer.api.routes.sign_in import SIGN_IN_ROUTES
 from zlayer.api.routes.standbys import list_standbys
+from zlayer.api.routes.variables import change_variables, list_variables
 from zlayer.api.routes.volume_copies import COPY_ROUTES
 from zlayer.api.routes.volume_moves import MOVE_ROUTES
 from zlayer.api.routes.volumes import VOLUME_ROUTES
@@ -72,6 +73,8 @@ ROUTES: tuple[Any, ...] = (
     BuildRoutes,
     *CERTIFICATE_ROUTES,
     SecretRoutes,
+    list_variables,
+    change_variables,
     DnsRoutes,
     *PROXY_ROUTES,
     *HEALTH_ROUTES,

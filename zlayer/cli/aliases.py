@@ -1,4 +1,4 @@
-"""Commands of docker, Compose, kubectl and Nomad that users type out of habit.
+"""Commands of docker, Compose, kubectl, Nomad, Heroku and Railway that users type out of habit.
 
 Those that clearly have an equivalent run it. For the others, the error message says what to type.
 """
@@ -60,7 +60,22 @@ _CONVERT = f"`zlayer convert compose.yaml -o FILE`, then {_DEPLOY}"
 _END = "`zlayer down DEPLOYMENT` deletes a deployment, `zlayer stop` only stops its replicas"
 _CHANGE = f"change the file, then {_DEPLOY}"
 _REPLICAS = "`zlayer status` lists replicas; `zlayer logs`, `exec` and `cp` take DEPLOYMENT/SERVICE/REPLICA"
+_VARIABLES = "`zlayer env ls DEPLOYMENT` lists variables, `zlayer env set DEPLOYMENT NAME=VALUE` sets one"
+_UNSET = "`zlayer env rm DEPLOYMENT NAME`"
+_SHOW = "`zlayer env ls DEPLOYMENT`; `zlayer exec DEPLOYMENT/SERVICE -- printenv NAME` prints a stored value"
+_DOMAIN = (
+    "add it to the endpoint's `host` in zlayer.yaml, as in `host: [example.com, www.example.com]`, and type `zlayer "
+    "ship`; point its DNS record to the server"
+)
+_DATABASE = "`zlayer db shell DEPLOYMENT/SERVICE` opens a database's prompt; `zlayer db url` prints its address"
 HINTS: Mapping[str, str] = {  # the words after `zlayer` → what to type instead
+    **dict.fromkeys(("config:set", "config set", "variables", "variable", "vars", "env add"), _VARIABLES),
+    **dict.fromkeys(("config:unset", "config unset", "env unset"), _UNSET),
+    **dict.fromkeys(("config:get", "env get"), _SHOW),
+    **dict.fromkeys(("domain", "domains", "domains:add"), _DOMAIN),
+    **dict.fromkeys(("connect", "pg:psql", "redis:cli"), _DATABASE),
+    **dict.fromkeys(("open", "apps:open"), "`zlayer status` prints each app's URL, and `zlayer ui` the dashboard's"),
+    "ps:scale": "`zlayer scale DEPLOYMENT/SERVICE COUNT`",
     "up": f"{_DEPLOY}; for a compose file or a Dockerfile: `zlayer ship`; to convert only: {_CONVERT}",
     "stack": f"convert the compose file: {_CONVERT}",
     "create": _DEPLOY,

@@ -32,6 +32,7 @@ Most used commands:
   why      Show why a deploy or service failed, and how to fix it.
   ui       Print a link to the dashboard.
   plan     Show what deploying a file would do.
+  env      List, set and remove environment variables, without a build.
   scale    Set how many replicas a service has.
   restart  Replace the replicas of services, one after the other.
   rollout  Roll back, list revisions, follow an update.

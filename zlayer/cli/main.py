@@ -45,6 +45,7 @@ COMMANDS: Table = {
     "down": ("zlayer.cli.app.down:down", "Delete a deployment: drain, stop and remove it."),
     "certificate": ("zlayer.cli.secrets.certificate:certificate", "List, add, renew and revoke certificates."),
     "dns": ("zlayer.cli.secrets.dns:dns", "DNS zones for wildcard certificates: add, list, remove."),
+    "env": ("zlayer.cli.secrets.env:env", "List, set and remove environment variables, without a build."),
     "secret": ("zlayer.cli.secrets.secret:secret", "Passwords and keys of services: set, grant, rotate."),
     "keys": ("zlayer.cli.secrets.keys:keys", "The keys that encrypt stored secrets."),
     "volume": ("zlayer.cli.storage.volume:volume", "Named volumes: list, back up, restore, delete."),
@@ -89,6 +90,7 @@ MOST_USED = (
     "why",
     "ui",
     "plan",
+    "env",
     "scale",
     "restart",
     "rollout",
@@ -119,11 +121,16 @@ class ZlayerGroup(LazyGroup):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find a command, and then turn on garbage collection, which ignores objects created by imports."""
         ctx.meta[__name__] = args
-        resolved = super().resolve_command(ctx, args)
+        name, command, words = super().resolve_command(ctx, args)
         if not gc.isenabled():
             gc.freeze()
             gc.enable()
-        return resolved
+        is_typed = name == args[0] and not ctx.resilient_parsing and sys.stdin is not None and sys.stdin.isatty()
+        if name is not None and command is not None and is_typed and os.path.exists("zlayer.yaml"):  # noqa: PTH110
+            from zlayer.cli.project_folder import add_project_name
+
+            words = add_project_name(ctx, name, command, words)
+        return name, command, words
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run a command. When the node knows no object of the given name, add a similar name to the error. What is

@@ -365,6 +365,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
 
     depends: tuple[str, ...] = ()  # the services that it waits for
     warnings: tuple[str, ...] = ()  # only in the answer to a restart
+    database: str = ""  # the engine, if the service is a database server: postgres, mysql, mongodb or redis
     unbound: str = ""  # ADDRESS:PORT, if `message` reports that a node cannot listen there
 
 

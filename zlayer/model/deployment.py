@@ -812,6 +812,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     borrowed: tuple[str, ...] = ()  # not in the file: names of the volumes whose folders are those of `copy_of`
     restarts: int = 0  # not in the file: how often `zlayer restart` replaced the containers
     secrets: dict[str, int] = {}  # not in the file: the version of each secret in use
+    variables: dict[str, str] = {}  # not in the file: the secret of each variable that it gets by `zlayer env set`
     live_passwords: tuple[str, ...] = ()  # not in the file: secrets whose new value its database gets without a restart
     data_place: DataPlace | None = None  # not in the file: set if its image or volume shows more than the file
 
@@ -821,10 +822,17 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         return self.scale.initial_replicas if self.rtype == "service" else 0
 
     @property
+    def container_env(self) -> dict[str, str]:
+        """`env` with the stored variables, as references to their secrets."""
+        if not self.variables:
+            return self.env
+        return {name: f"$S:{secret}" for name, secret in self.variables.items()} | self.env
+
+    @property
     def secret_places(self) -> dict[str, str]:
         """The secrets that the service uses, each with the first field that names it. Variables come before files."""
         places: dict[str, str] = {}
-        for name, value in self.env.items():
+        for name, value in self.container_env.items():
             source, secret = env_source(value)
             if source == "secret":
                 places.setdefault(secret, f"env.{name}")
@@ -843,7 +851,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     @property
     def text_secrets(self) -> frozenset[str]:
         """The secrets that must be text, because variables or other texts contain them."""
-        sources = [env_source(value) for value in self.env.values()]
+        sources = [env_source(value) for value in self.container_env.values()]
         sources += [reference for text in self.filled_texts.values() for reference in find_references(text)]
         return frozenset(name for source, name in sources if source == "secret")
 
@@ -947,6 +955,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     previews: PreviewPolicy | None = None  # production's policy for previews; None: the app has no previews
     branch: str = ""  # of a preview: the last part of its name
     data_from: str = ""  # of a preview: the environment whose data it has started with; empty: none
+    variables: dict[str, tuple[str, ...]] = {}  # not in the file: `StoredVariable.services` of those that are set
 
     @property
     def grantee(self) -> str:

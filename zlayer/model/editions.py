@@ -82,6 +82,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "StandbyRecord.switchover": 4,
         "BackupPolicy.continuous": 4,
         "StandbyPolicy.synchronous": 5,
+        **dict.fromkeys(("Service.variables", "Deployment.variables", "SecretRecord.variable"), 6),
         "Service.disposable": 6,
     }
 )

@@ -1,7 +1,7 @@
 """Compares two deployments field by field, with the field names of deployment files. Pure; shows no passwords.
 
 Values without a field in the file have their own names: `image` for the digest of a tag, `secrets.NAME` for the version
-of a secret, `restarts`.
+of a secret, `variables.NAME` for a variable of `zlayer env`, `restarts`.
 """
 
 import json
@@ -46,7 +46,7 @@ def differences(before: Deployment | None, after: Deployment) -> tuple[FieldChan
 
 def describe_variables(service: Service) -> ServiceVariables:
     """Return the service's variables as `differences` shows them, and the names of its secrets."""
-    env = {name: _shown(("env", name), value, value) for name, value in sorted(service.env.items())}
+    env = {name: _shown(("env", name), value, value) for name, value in sorted(service.container_env.items())}
     return ServiceVariables(env=env, secrets=dict(sorted(service.secrets.items())))
 
 
@@ -115,6 +115,8 @@ def _fields(service: Service) -> _Fields:
         found["image"] = (service.image.digest, service.image.digest)
     for name, version in service.secrets.items():
         found[f"secrets.{name}"] = (str(version), f"version {version}")
+    for name in service.variables:
+        found[f"variables.{name}"] = ("stored",) * 2
     if service.restarts:
         found["restarts"] = (str(service.restarts),) * 2
     return found

@@ -74,14 +74,14 @@ async def test_a_laptop_shows_the_buttons_of_revisions_and_all_hosts(shared: Ins
     hosts = endpoint(host=["one.test", "two.test"])
     for word in ("a", "b"):
         shared.deploy(deployment("shop", web=service("web:v1", endpoints=hosts, env={"NAME_" * 12: word * 150})))
-    broken = service("web:v1", endpoints=hosts, image={"name": f"127.0.0.1:3675/zlayer/web@sha256:{'0' * 64}"})
+    broken = service(f"web@sha256:{'0' * 64}", endpoints=hosts)
     assert shared.deploy(deployment("shop", web=broken), check=False).returncode == 1
     table = "document.querySelector('[aria-label=Revisions].scroll')"
     with linked(shared) as link:
         async with browsing(tmp_path) as browser:
             await open_page(browser, link, "#/deployment/shop")
             await browser.resize(1360, 768)
-            await browser.until(f"{table}?.querySelector('button')")
+            await browser.until(f"!!{table}?.querySelector('button')")
             await browser.run(f"{table}.querySelectorAll('details').forEach(one => one.open = true)")
             assert await browser.run(f"{table}.scrollWidth <= {table}.clientWidth")
             await browser.run("location.hash = '#/service/shop/web'")
@@ -296,3 +296,37 @@ async def test_the_nodes_page_shows_what_a_failure_would_do(shared: Instance, tm
             await open_page(browser, link, "#/nodes")
             await browser.until("document.body.innerText.includes('shop/files is down until the node returns')")
             assert await browser.run("document.documentElement.scrollWidth <= innerWidth")
+
+
+async def test_variables_are_set_pasted_and_removed_at_both_widths(shared: Instance, tmp_path: Path) -> None:
+    shared.deploy(deployment("shop", web=service("web:v1", env={"PLAIN": MARKUP})))
+
+    async def save(values: dict[str, str], choice: str) -> None:
+        for name, value in (values | {choice: "web"}).items():
+            await browser.run(f"document.getElementById({name!r}).value = {value!r}")
+        await browser.run(f"document.getElementById({choice!r}).form.requestSubmit()")
+
+    with linked(shared) as link:
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/deployment/shop")
+            await browser.until("!!document.getElementById('variable-name')")
+            await save({"variable-name": "STRIPE_KEY", "variable-value": "marmot $1"}, "variable-service")
+            await browser.until("!!document.querySelector('[aria-label=\"Remove STRIPE_KEY\"]')")
+            await browser.run("document.querySelector('.variables details').open = true")
+            await save({"dotenv": "export LEVEL=marmot\nDEBUG=1\nPLAIN=2"}, "dotenv-service")
+            await browser.until("document.body.innerText.includes('skipped DEBUG')")
+            await browser.until("!!document.querySelector('[aria-label=\"Remove LEVEL\"]')")
+            for width, height in (SIZES[0], SIZES[-1]):
+                await browser.resize(width, height)
+                assert await browser.run("document.documentElement.scrollWidth <= innerWidth")
+                assert await browser.faults() == []
+                await browser.run("document.querySelector('[aria-label=Variables].scroll').scrollIntoView()")
+                await browser.picture(tmp_path / f"variables-{width}.png")
+            typed = "[...document.querySelectorAll('input, textarea')].map(one => one.value).join('')"
+            assert "marmot" not in await browser.run(f"document.documentElement.outerHTML + {typed}")
+            await browser.run("document.querySelector('[aria-label=\"Remove LEVEL\"]').click()")
+            await browser.until("!!document.querySelector('dialog[open]')")
+            await browser.run("document.querySelector('dialog form').requestSubmit()")
+            await browser.until("document.body.innerText.includes('rolls out revision 4')")
+    shared.zlayer("rollout", "status", "shop")
+    assert shared.zlayer("exec", "shop/web", "--", "sh", "-c", 'printf %s "$STRIPE_KEY$LEVEL"').stdout == "marmot $1"

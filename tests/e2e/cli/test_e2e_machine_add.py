@@ -6,10 +6,13 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
+import yaml
 from rig.cli.builder_node import write_project
+from rig.cli.git import commit_all, git
 from rig.cli.package_proxy import PORT, package_proxy
 from rig.cli.release import OF_THIS_CHECKOUT, write_release
 from rig.cli.ssh_machines import NET, Laptop
@@ -18,6 +21,7 @@ from rig.next_release import NEXT, next_release
 from rig.systemd import Systemd
 
 from zlayer import __version__
+from zlayer.client.invitation import read_invitation
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
@@ -313,3 +317,33 @@ def test_a_further_server_is_checked_first_and_then_known_to_the_laptop(tmp_path
         run(first, "systemctl start zlayer")
         done = laptop.zlayer("node", "rm", "web-2", "--yes")
         assert (done.code, place in laptop.zlayer("ctx", "ls").text) == (0, False), done.text
+
+
+def test_one_command_in_the_projects_folder_sets_up_deploys_by_push(tmp_path: Path, laptop: Laptop) -> None:
+    project, words = tmp_path / "repository" / "shop", ("access", "trust", "add", "github")
+    project.mkdir(parents=True)
+    (project / "zlayer.yaml").write_text(
+        "version: v1\ndeployment: shop\nservices: {web: {image: {name: 'a.test/a'}}}\n"
+    )
+    commit_all(project.parent)
+    git(project, "remote", "add", "origin", "git@github.com:acme/shop.git")
+    workflow = project.parent / ".github/workflows/deploy.yml"
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        assert laptop.add(f"root@{NET}.1").code == 0
+        typed = partial(laptop.zlayer, folder=project)
+        assert typed("deploy", "zlayer.yaml", "--detach").code == 0
+        assert (typed(*words).code, typed(*words, answer="n").code) == (2, 1)
+        assert (workflow.exists(), "acme" in typed("access", "trust", "ls").text) == (False, False)
+        run(server, f"nft '{CLOSED}'")
+        closed = typed(*words, answer="y")
+        assert (closed.code != 0, "ufw allow 3669/tcp" in closed.text) == (True, True), closed.text
+        run(server, "nft delete table inet closed")
+        done = typed(*words, answer="")
+        assert (done.code, "next: git add ../.github/workflows/deploy.yml" in done.text) == (0, True), done.text
+        assert typed("access", "trust", "ls").text.count("acme/shop") == 1
+    job = yaml.safe_load(workflow.read_text())
+    [wheel] = (project / ".ci").glob("*.whl")
+    assert job["defaults"] == {"run": {"working-directory": "shop"}}
+    assert job["jobs"]["deploy"]["steps"][1] == {"run": f"pipx install ./.ci/{wheel.name}"}
+    assert read_invitation(job["jobs"]["deploy"]["steps"][2]["env"]["ZLAYER_SERVER"], 0).hosts[0] == f"{NET}.1:3669"

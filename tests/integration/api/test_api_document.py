@@ -142,6 +142,8 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "POST /api/v1/keys/rotate",
         "POST /api/v1/keys/reset",
         "GET /api/v1/secrets",
+        "GET /api/v1/deployments/{name}/variables",
+        "POST /api/v1/deployments/{name}/variables",
         "GET /api/v1/dns/hosts",
         "POST /api/v1/dns/hosts/{host}/adopt",
         "GET /api/v1/dns/providers/{provider}",

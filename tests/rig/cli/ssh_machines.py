@@ -129,14 +129,14 @@ install -m 644 {self.folder}/user.pub /etc/ssh/authorized_keys
         assert (command.returncode, left) == (0, []), shown
         return shown
 
-    def zlayer(self, *words: str, answer: str | None = None) -> Shown:
+    def zlayer(self, *words: str, answer: str | None = None, folder: Path = Path("/")) -> Shown:
         """Run a command. With `answer`, its standard input is a terminal at which this text is typed."""
         began = time.monotonic()
         ours, theirs = pty.openpty()
         try:
             os.write(ours, f"{answer}\n".encode())
             done = subprocess.run(
-                self.space.enter([sys.executable, "-m", "zlayer", *words]),
+                self.space.enter(["env", "-C", str(folder), sys.executable, "-m", "zlayer", *words]),
                 env=self._environment(),
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL if answer is None else theirs,

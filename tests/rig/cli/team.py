@@ -121,7 +121,7 @@ class Server:
         def read(_: str, secret: str) -> str:
             return self.call(self.plane.secrets.read_values(secret))[spec.secrets[secret]].decode()
 
-        parts = {key: env_source(text) for key, text in spec.env.items()}
+        parts = {key: env_source(text) for key, text in spec.container_env.items()}
         return {
             key: read(kind, text) if kind == "secret" else fill_in(text, read) for key, (kind, text) in parts.items()
         }

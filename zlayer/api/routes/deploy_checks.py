@@ -161,6 +161,7 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         warnings += describe_consent(deployment)
     for service in deployment.services.values():
         check_image(request, service.image.name)
+    warnings += deps.admission.variable_warnings(deployment)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     warnings += await deps.data.continuous.warnings(deployment) if deps.data.continuous else ()
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)

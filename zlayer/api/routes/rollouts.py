@@ -16,6 +16,7 @@ from zlayer.api.problems import problems
 from zlayer.api.routes.losses import add_to_plan, describe_as_warnings, find_losses, needs_upgrade, require_confirmation
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
+from zlayer.control.secrets.variables_core import describe_undone
 from zlayer.data import Author
 from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails
@@ -102,6 +103,7 @@ async def undo_revision(
         upgrades=upgrades,
         warnings=describe_as_warnings(losses)
         + _describe_former_secrets(before, admitted.record.spec)
+        + describe_undone(before, admitted.record.spec)
         + _describe_job_files(before, admitted.record.spec),
     )
 

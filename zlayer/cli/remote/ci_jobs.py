@@ -4,11 +4,14 @@ import json
 import shlex
 import textwrap
 
+import click
+
 from zlayer import __version__
 from zlayer.client.invitation import Invitation, write_invitation
 from zlayer.model.security.access import NewTrust, ci_audience
 
 PLACEHOLDER = "zlc…"  # in place of the server's code while the API is not open
+FILES = {"github": ".github/workflows/deploy.yml", "gitlab": ".gitlab-ci.yml"}
 
 _GITHUB = """\
 name: deploy {deployment}
@@ -153,6 +156,16 @@ def job_definition(created: NewTrust, client: str = "") -> str:
         remark="" if client else "  # CLIENT: address of the wheel zlayer_client",
         clone=_CLONE * is_wheel,
     )
+
+
+def warn_of_events(created: NewTrust) -> None:
+    """Print a warning for each event of the rule that needs no write access to the repository."""
+    for event in created.rule.events:
+        click.echo(
+            f"warning: outsiders may be able to cause {event}. The job must check what started it, and run no code of "
+            "a fork: docs/ci.md",
+            err=True,
+        )
 
 
 def _github_steps(client: str, inputs: dict[str, str], env: dict[str, str], script: str, step_id: str = "") -> str:

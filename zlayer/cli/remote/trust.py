@@ -5,16 +5,16 @@ from urllib.parse import quote
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from zlayer.cli.connection import connect
 from zlayer.cli.output import Rows, format_age, output_option, print_response
 from zlayer.cli.public_address import api_places_from_here
 from zlayer.cli.remote.ci_client import choose_client
-from zlayer.cli.remote.ci_jobs import PLACEHOLDER, job_definition
+from zlayer.cli.remote.ci_jobs import FILES, PLACEHOLDER, job_definition, warn_of_events
 from zlayer.model.security.access import NewTrust, TrustRequest, TrustView
 
 _PATH = "/api/v1/access/trust"
-_FILES = {"github": ".github/workflows/deploy.yml", "gitlab": ".gitlab-ci.yml"}
 
 
 @click.group()
@@ -30,8 +30,8 @@ def trust() -> None:
 
 @trust.command()
 @click.argument("provider", type=click.Choice(["github", "gitlab"]))
-@click.argument("repository", metavar="OWNER/NAME")
-@click.option("--deployment", required=True, metavar="NAME", help="The deployment that the jobs may deploy.")
+@click.argument("repository", metavar="[OWNER/NAME]", default="")
+@click.option("--deployment", default="", metavar="NAME", help="The deployment that the jobs may deploy.")
 @click.option("--branch", default="main", show_default=True, help="Only jobs of this branch. GitLab: a protected one.")
 @click.option("--workflow", default="", metavar="FILE", help="GitHub: only jobs of this file, such as deploy.yml.")
 @click.option("--previews", is_flag=True, help="Jobs of other branches may deploy the preview of their branch.")
@@ -67,13 +67,18 @@ def add(
     issuer_ca: Path | None,
     client_source: str,
 ) -> None:
-    """Let the CI jobs of a repository's branch deploy, and print the job's definition.
+    """Let the CI jobs of a repository's branch deploy.
 
-    Only the definition goes to standard output. It contains no secret. Jobs of pull requests are always refused; jobs
-    of other events that outsiders can cause need --event.
+    At a terminal in the project's folder, the provider is enough: the command takes the repository from git and the
+    deployment from zlayer.yaml, asks before it opens the API, and writes the job's files. With OWNER/NAME and
+    --deployment, it prints the job's definition instead, and only that goes to standard output.
+
+    The definition contains no secret. Jobs of pull requests are always refused; jobs of other events that outsiders can
+    cause need --event.
 
     \b
     Examples:
+      zlayer access trust add github
       zlayer access trust add github acme/shop --deployment shop --client https://github.com/acme/zlayer
       zlayer access trust add gitlab acme/shop --deployment shop --issuer https://gitlab.example
 
@@ -92,6 +97,12 @@ def add(
         issuer=issuer,
         issuer_ca=issuer_ca.read_text(errors="replace") if issuer_ca else "",
     )
+    if not (repository and deployment):
+        from zlayer.cli.remote.push_setup import set_up_project  # slow to import
+
+        is_default = click.get_current_context().get_parameter_source("branch") is ParameterSource.DEFAULT
+        set_up_project(msgspec.structs.replace(request, branch="" if is_default else branch), client_source)
+        return
     client, source = connect(), choose_client(client_source)
     created = client.send("POST", _PATH, request, NewTrust)
     if created.places:
@@ -103,13 +114,8 @@ def add(
             f"replaces {PLACEHOLDER} below.",
             err=True,
         )
-    for event in created.rule.events:
-        click.echo(
-            f"warning: outsiders may be able to cause {event}. The job must check what started it, and run no code of "
-            "a fork: docs/ci.md",
-            err=True,
-        )
-    file = f".github/workflows/{created.rule.workflow}" if workflow else _FILES[provider]
+    warn_of_events(created)
+    file = f".github/workflows/{created.rule.workflow}" if workflow else FILES[provider]
     click.echo(f"Put this into {file}. The rule's id: {created.rule.id}", err=True)
     click.echo(job_definition(created, source), nl=False)
 

@@ -94,7 +94,7 @@ def import_file(file: Path, grant: tuple[str, ...]) -> None:
     """Store the secrets in a file with lines NAME=VALUE. Raises click.UsageError, ZlayerError."""
     from zlayer.cli.secrets.secret_file import parse_secret_file
 
-    values, notes = parse_secret_file(_read_bytes(file), str(file))
+    values, notes = parse_secret_file(read_bytes(file), str(file))
     for note in notes:
         click.echo(f"note: {note}", err=True)
     for name, value in values.items():
@@ -200,7 +200,7 @@ def read_value(name: str, path: Path | None, *, is_random: bool, is_raw: bool) -
         return Value(secrets.token_urlsafe(RANDOM_BYTES))
     if path is None and sys.stdin is not None and sys.stdin.isatty():  # None: standard input is closed
         return Value(click.prompt(f"Value of {name}", hide_input=True, confirmation_prompt=True, err=True))
-    value = parse_value(_read_bytes(path), is_raw=is_raw)
+    value = parse_value(read_bytes(path), is_raw=is_raw)
     if not (value.text or value.data):
         raise click.UsageError(f"{_source_name(path)} has no value")
     if value.warning:
@@ -208,7 +208,7 @@ def read_value(name: str, path: Path | None, *, is_random: bool, is_raw: bool) -
     return value
 
 
-def _read_bytes(path: Path | None) -> bytes:
+def read_bytes(path: Path | None) -> bytes:
     """Return the content of a file; for None and `-`, of standard input. Raises UsageError."""
     if path is None or str(path) == "-":
         data = sys.stdin.buffer.read(MAX_BYTES + 1) if sys.stdin is not None else b""

@@ -10,7 +10,7 @@ import msgspec
 from zlayer.base.settings import SETTINGS as ALL_SETTINGS
 from zlayer.base.settings import Settings, file_value
 from zlayer.cli.connection import connect, node_option, read_response
-from zlayer.cli.lazy import SETTINGS
+from zlayer.cli.lazy import SETTINGS, AliasGroup
 from zlayer.cli.output import display_width, names_of, output_option, print_for_programs, printable
 from zlayer.cli.settings.config_files import NOT_IN_FILES, read_file
 from zlayer.cli.settings.installed import unit_settings
@@ -22,7 +22,7 @@ from zlayer.model.api import SettingValue, SettingView
 _UNQUOTED = re.compile(r"(?!(?:null|true|false|yes|no|on|off|y|n)\Z)[A-Za-z/][\w./@*-]*(?::[\w./@-]+)*", re.IGNORECASE)
 
 
-@click.group(context_settings=SETTINGS)
+@click.group(cls=AliasGroup, context_settings=SETTINGS)
 def config() -> None:
     """Show and check a node's settings.
 

@@ -46,6 +46,7 @@ def export(form: str, source: str, output: Path | None) -> None:
         text = connect().raw("GET", f"/api/v1/deployments/{quote(source, safe='')}/spec")
         file = Path("zlayer.yaml")
         deployment = _with_builds(parse(text, source=source, limits=SpecLimits()).require(), file)
+        deployment = _with_stored_variables(deployment, source)
     exported = to_compose(deployment, Path(os.path.relpath(file.parent, (output or file).parent)).as_posix())
     if output is None:
         click.echo(exported.text, nl=False)
@@ -64,6 +65,18 @@ def _read_file(file: Path) -> Deployment:
         return merged.require()
     pages = read_error_pages(content.decode(errors="replace"), folder)
     return parse(content, source=str(file), limits=SpecLimits(), folder=folder, error_pages=pages).require()
+
+
+def _with_stored_variables(deployment: Deployment, name: str) -> Deployment:
+    """Return the deployment with the variables of `zlayer env set`, which the compose file reads from its `.env`."""
+    from zlayer.cli.secrets.env import list_stored_variables
+
+    stored = list_stored_variables(connect(), name) or ()
+    services = {}
+    for key, service in deployment.services.items():
+        variables = {view.name: f"$E:{view.name}" for view in stored if key in view.services}
+        services[key] = msgspec.structs.replace(service, env=service.env | variables)
+    return msgspec.structs.replace(deployment, services=services)
 
 
 def _with_builds(deployment: Deployment, file: Path) -> Deployment:

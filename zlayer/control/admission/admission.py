@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.control.admission import kept_services, operator_actions, revisions, upgraded_services
+from zlayer.control.admission import kept_services, operator_actions, revisions, upgraded_services, variable_revisions
 from zlayer.control.admission.admission_core import (
     auth_service_warnings,
     client_address_warnings,
@@ -41,6 +41,9 @@ from zlayer.control.admission.revisions import AdmissionResult
 from zlayer.control.admission.senders import Submission, find_left_sources, find_revision, list_left_images
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
+from zlayer.control.secrets.secrets import StagedSecret
+from zlayer.control.secrets.variable_changes_core import VariableState
+from zlayer.control.secrets.variables_core import list_overridden
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.cache import PurgeRequest
@@ -51,6 +54,7 @@ from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
+from zlayer.model.security.variables import VariablesRevision
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.workload import fingerprint
 from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache, find_written
@@ -320,6 +324,41 @@ class Admission:
             f"deployment {deployment}",
             lambda stored: upgraded_services.switch_service(
                 stored, deployment, service, more, by=by, note=note, traceparent=traceparent, restores=restores
+            ),
+        )
+
+    def read_variables(self, name: str, environment: str, *, is_changed: bool = False) -> VariableState:
+        """Return the records of an environment's variables. `is_changed`: the caller is about to change them.
+
+        Raises NotFoundError, ConflictError, NotServedError.
+        """
+        stored = self._changes.read()
+        state = variable_revisions.read_variable_state(stored, name, environment)
+        if is_changed:
+            variable_revisions.check_may_change(stored, state, name)
+        return state
+
+    def variable_warnings(self, asked: Deployment) -> tuple[str, ...]:
+        """Return warnings about stored variables that the file overrides, or whose services it lacks."""
+        stored = self._changes.read()
+        secrets = (record.value for record in stored.cache.snapshot(stored.tables.secrets).values())
+        return tuple(list_overridden(asked, secrets, revisions.find_production(stored, asked)))
+
+    async def store_variables(
+        self,
+        deployment: str,
+        staged: Sequence[StagedSecret],
+        *,
+        by: str,
+        why: str,
+        traceparent: str = "",
+        answered: Mapping[str, int] | None = None,
+    ) -> VariablesRevision | None:
+        """Store changed variables, and create a revision if the deployment gets them. Raises StaleSecretError."""
+        return await self._change(
+            f"deployment {deployment}",
+            lambda stored: variable_revisions.store_variables(
+                stored, deployment, staged, by=by, why=why, traceparent=traceparent, answered=answered
             ),
         )
 

@@ -166,7 +166,9 @@ def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
                 image = msgspec.structs.replace(image, digest=current.image.digest)
             if image.digest == current.image.digest:
                 image = msgspec.structs.replace(image, architectures=current.image.architectures)
-            carried = msgspec.structs.replace(service, image=image, restarts=current.restarts)
+            carried = msgspec.structs.replace(
+                service, image=image, restarts=current.restarts, variables=current.variables
+            )
             services[name] = _without_new_default(_without_auto_upgrade(carried, current), current)
     return msgspec.structs.replace(spec, services=services)
 

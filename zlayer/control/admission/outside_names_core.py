@@ -75,13 +75,13 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
 # - `Overlay.isolated` and `Network.join`: a deploy accepts only their defaults.
 INSIDE: Mapping[str, str] = MappingProxyType(
     {
-        "Deployment": "version name services generated",
+        "Deployment": "version name services generated variables",
         "Service": "name rtype image command user resources files network endpoints scale depends health init errors "
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
         "keep_files disposable "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords data_place restart like_docker no_new_privileges groups stdin granted "
-        "borrowed restarts secrets static",
+        "borrowed restarts secrets variables static",
         "Static": "folder include path fallback immutable former",
         "FormerSite": "image digest path",
         "DataPlace": "engine folder by",

@@ -44,6 +44,7 @@ from zlayer.control.secrets.secrets_core import (
     with_version,
     with_versions,
 )
+from zlayer.control.secrets.variables_core import restore_variables, with_variables
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, TooLargeError
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.dns_zones import zones_of
@@ -99,6 +100,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     retried: Sequence[Compare | Operation] = ()
     secrets: Sequence[Compare | Operation] = ()  # guards for the secrets that the spec names; writes of new values
     submission: Submission | None = None  # None: the revision keeps the origins of the one before
+    answered: Mapping[str, int] | None = None  # `Submission.answered` of a revision without a submission
 
     @property
     def is_empty(self) -> bool:
@@ -134,7 +136,8 @@ def propose_revision(
     known = {name: record.value for name, record in secrets.items()} | {record.name: record for record in new}
     staged = submission.secrets if submission is not None else ()
     sent = write_staged(stored, staged) if generate != "plan" else ()
-    spec = with_versions(spec, known | {secret.after.name: secret.after for secret in staged})
+    known |= {secret.after.name: secret.after for secret in staged}
+    spec = with_versions(with_variables(spec, known.values(), find_production(stored, spec)), known)
     planned = plan_admission(spec, existing, stored.now, stored.config)
     if edits and before is not None:  # an operator's `scale` and `stop` stay
         old = {name: (service.rtype, service.scale) for name, service in before.spec.services.items()}
@@ -160,6 +163,12 @@ def propose_revision(
         secrets=(*guards, *created, *sent),
         submission=submission,
     )
+
+
+def find_production(stored: StoredState, spec: Deployment) -> Deployment | None:
+    """Return the deployed spec of the app of which `spec` is an environment."""
+    record = stored.find(stored.tables.deployments, spec.base.lower()).value if spec.base else None
+    return record.spec if record is not None else None
 
 
 def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) -> None:
@@ -238,7 +247,7 @@ def accept_proposal(
         trace=trace,
         note=note,
         sent=sent,
-        submission=submission or Submission(),
+        submission=submission or Submission(answered=proposal.answered),
     )
 
 
@@ -424,13 +433,15 @@ def _keep_logins(
 def _restore_secrets(
     stored: StoredState, record: DeploymentRecord, earlier: RevisionRecord
 ) -> Sequence[Compare | Operation]:
-    """Return what makes the secrets of the `earlier` revision current."""
+    """Return what makes the secrets and stored variables of the `earlier` revision current."""
     table = stored.tables.secrets
     secrets = {key[0]: secret.value for key, secret in stored.cache.snapshot(table).items()}
-    others = (other.value.spec for other in stored.cache.snapshot(stored.tables.deployments).values())
+    others = [other.value.spec for other in stored.cache.snapshot(stored.tables.deployments).values()]
+    restored = {secret.name: secret for secret in restored_secrets(record.spec, earlier, secrets, others)}
+    restored |= {secret.name: secret for secret in restore_variables(record.spec, earlier, secrets | restored, others)}
     return [
         part
-        for secret in restored_secrets(record.spec, earlier, secrets, others)
+        for secret in restored.values()
         for part in (table.compare(stored.find(table, secret.name)), table.op_put(secret.name, secret))
     ]
 

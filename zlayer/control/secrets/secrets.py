@@ -40,6 +40,7 @@ from zlayer.model.security.secrets import (
     SecretRequest,
     SecretValue,
     SecretView,
+    StoredVariable,
     refuse_shared_secret,
 )
 from zlayer.store import (
@@ -159,6 +160,30 @@ class Secrets:
             changes[name] = "new" if before is None else "changed"
             staged.append(StagedSecret(before, as_deployed(after), writes))
         return changes, staged
+
+    async def stage_variable(
+        self,
+        name: str,
+        text: str | None,
+        variable: StoredVariable | None,
+        grantee: str,
+        check: Callable[[str, bytes], Awaitable[None]],
+    ) -> StagedSecret | None:
+        """Return what gives a secret this value, and makes it this variable; None: it is so already. Without `text` or
+        `variable`, that part stays. A new secret is granted to `grantee`. Changes nothing. Raises as `put` does."""
+        before, now = self._cache.find(self._tables.secrets, name).value, self._clock.now()
+        after = before or SecretRecord(
+            name=name, version=newest_referenced(name, self._revision_specs()), made_at=now, changed_at=now
+        )
+        if variable is not None:
+            after = msgspec.structs.replace(after, variable=variable, may_use=tuple(sorted({*after.may_use, grantee})))
+        writes: tuple[Operation, ...] = ()
+        if text is not None and (value := text.encode()) != (newest := await self._open_newest(before)):
+            self._check_new_logins(name, value)
+            if newest is not None:
+                await check(name, value)
+            after, writes = await self._new_version(after, value)
+        return StagedSecret(before, after, writes) if after != before else None
 
     async def compare(
         self, spec: Deployment, hashes: Mapping[str, str], taken_back: Collection[str] = ()

@@ -54,6 +54,7 @@ from zlayer.model.records import (
 )
 from zlayer.model.security.certificates import service_host
 from zlayer.model.storage.stored_passwords import unset_passwords
+from zlayer.model.storage.written_data import find_database
 from zlayer.model.verdict_core import judge_revision, judge_service
 from zlayer.model.workload import fingerprint
 from zlayer.spec import differences
@@ -228,6 +229,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         is_asleep=state == "ready" and _is_asleep(observed, name, replicas),
         in_maintenance=maintenance is not None,
         depends=tuple(dependency.service for dependency in service.depends),
+        database=database.engine if (database := find_database(service)) is not None else "",
         dns_problems=tuple(entry.problem for entry in dns_hosts if entry.problem),
         dns_pending=tuple(entry.host for entry in dns_hosts if not entry.problem and not entry.present),
     )

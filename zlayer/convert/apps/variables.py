@@ -37,7 +37,7 @@ _IN_SCHEMA = (
 _READS_LIBPQ = r"\b(new (pg\.)?(Pool|Client)|postgres|(psycopg|asyncpg)\.(connect|create_pool))\(\)"
 _UNPACKED = r"""\{([\w\s,='"]{1,500})\} *(?:= *process\.env\b|from ["']\$env/)"""
 _REFERENCE = re.compile(r"\$\{?(?:[ESR]|URL|HOST):|\$\{\{")  # of zlayer, and of Railway
-_LOCAL = re.compile(r"\b(localhost|127\.0\.0\.1|0\.0\.0\.0|host\.docker\.internal)\b|\[::1\]")
+LOCAL_ADDRESS = re.compile(r"\b(localhost|127\.0\.0\.1|0\.0\.0\.0|host\.docker\.internal)\b|\[::1\]")
 _DATABASE_URL = r"\b(postgres|mysql|mariadb|mongo|redis|amqp|libsql|mssql|sqlserver|prisma)[\w+]{0,20}://"
 _DATABASE_NAME = re.compile(
     r"(?i)(?:^|_)(DATABASE|DB|PG|POSTGRES|MYSQL|MONGO|ATLAS|REDIS|KV|BROKER|SUPABASE|TURSO)\w*"
@@ -69,7 +69,11 @@ def name_secret(deployment: str, variable: str) -> str:
 def is_remote_database(name: str, value: str) -> bool:
     """Return whether a variable may lead to a database on another machine."""
     is_address = re.search(_DATABASE_URL, value) or _DATABASE_NAME.search(name) or "dbname=" in value
-    return bool(is_address and value) and not _LOCAL.search(value) and not value.startswith(("file:", "sqlite", "."))
+    return (
+        bool(is_address and value)
+        and not LOCAL_ADDRESS.search(value)
+        and not value.startswith(("file:", "sqlite", "."))
+    )
 
 
 def declare_variable(app: App, name: str, value: str, file: str) -> bool:
@@ -118,7 +122,7 @@ def choose_values(project: Project, app: App, names: set[str], values: Values) -
     for name, value in list(app.env.items()):
         if (_is_public(app, name) or app.site) and not value.startswith(("$S:", "$R:", "${URL:db", "${URL:redis")):
             app.args[name] = app.env.pop(name)
-            if _LOCAL.search(value):
+            if LOCAL_ADDRESS.search(value):
                 app.warnings.append(f"{name} leads visitors to their own machine. Try: correct it in zlayer.yaml")
         elif app.is_bundled and value == OWN_URL and name in names:  # pages that the build renders may contain it
             app.args[name] = value
@@ -187,7 +191,7 @@ def _ask_for_values(app: App, local: Mapping[str, str], values: Values) -> list[
         name
         for name, value in local.items()
         if value and not app.env.get(name, "").startswith("$S:")
-        if (not _REFERENCE.search(value) if _is_public(app, name) else not app.site and not _LOCAL.search(value))
+        if (not _REFERENCE.search(value) if _is_public(app, name) else not app.site and not LOCAL_ADDRESS.search(value))
     ]
     remote = [name for name in usable if is_remote_database(name, local[name]) and not app.site]
     # A host without a dot is a container on the laptop
@@ -225,7 +229,7 @@ def _check_databases(project: Project, app: App, deployment: str) -> None:
         other = "${URL:db" if match[1] in ("redis", "amqp") else "${URL:redis"
         is_replaced = any(name in project.code.get(file, "") for name in addresses if other not in app.env[name])
         is_replaced |= bool(app.settings) and "settings" in file and match[1] in ("postgres", "mysql")
-        if not is_replaced and not _LOCAL.search(match[0]) and "example." not in match[0]:
+        if not is_replaced and not LOCAL_ADDRESS.search(match[0]) and "example." not in match[0]:
             raise InvalidError(
                 f"{file} has the address of an existing database",
                 why="the new app, its workers and its migrations would change that database",

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from zlayer.config import SpecLimits
 from zlayer.convert.apps.project import COPY, OWN_HOST, OWN_URL, RELEASE, WEB, App
-from zlayer.convert.apps.variables import PUBLIC, STAND_IN, name_secret
+from zlayer.convert.apps.variables import PUBLIC, STAND_IN
 from zlayer.convert.service_draft import service_name
 from zlayer.model.deployment import WRITTEN_DOCKERFILE
 from zlayer.spec.flow import quote_text, to_flow_style
@@ -190,11 +190,8 @@ def _write_state(app: App, deployment: str, service: str, *, is_shared: bool) ->
     yield f"env:{' &env' * is_shared}"
     yield from _write_variables(app)
     if unset := [name for name in app.unset if not (app.is_bundled and PUBLIC.fullmatch(name))]:
-        secret = name_secret(deployment, "NAME")
-        yield f"  # To set one, remove its first #, and type: zlayer secret set {secret} --grant {deployment}"
-        yield from (
-            f"  # {name}: $S:{name_secret(deployment, name)}{NO_VALUE * (name not in app.declined)}" for name in unset
-        )
+        yield f"  # The app may need these variables. To set one, type: zlayer env set {deployment} NAME"
+        yield from (f"  # {name}{NO_VALUE * (name not in app.declined)}" for name in unset)
     if app.volumes:
         yield f"volumes:{' &volumes' * is_shared}"
         # With `shared`, an update starts the new replica before the old one stops

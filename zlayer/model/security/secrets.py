@@ -25,6 +25,16 @@ def describe_preview_readers(secret: str) -> str:
     return f"everyone who may push a branch or has a key for previews can read {secret}"
 
 
+class StoredVariable(msgspec.Struct, frozen=True, kw_only=True):
+    """The variable of `zlayer env set` whose value a secret is."""
+
+    base: str  # see `VariableOwner`
+    environment: str
+    name: str
+    services: tuple[str, ...] = ()  # empty: those whose images `ship` has built
+    is_set: bool = True  # False: it was removed, and the value stays for rollbacks
+
+
 class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`secrets/names/NAME`: the current version of a secret, and which deployments may use it."""
 
@@ -37,6 +47,7 @@ class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     # newest version that was rolled out to all services; those that were rolled back later use an older one
     rolled: int = 0
     deployed: tuple[int, ...] = ()  # the last versions that came with a deploy, and not by `zlayer secret set`
+    variable: StoredVariable | None = None
 
     @property
     def is_rotated(self) -> bool:

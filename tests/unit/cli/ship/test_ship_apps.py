@@ -140,6 +140,7 @@ def test_a_finding_is_printed_or_written(shop: Path, files: dict[str, str], expe
     assert expected in everything(read(shop, files))
 
 
+WITH_REDIS = node("express", "pg", "ioredis", start="node b.js") | {"b.js": "new Redis(process.env.REDIS_URL)"}
 REFUSALS = [
     (node(), "web: COMMAND"),
     (VITE | {"composer.json": "{}"}, "dockerfile-laravel"),
@@ -297,7 +298,10 @@ def test_docker_without_buildkit_is_recognized() -> None:
         ({"yarn.lock": ""}, "other lock files"),
         ({".nvmrc": "24"}, "other versions"),
         ({".gitignore": "dump", "dump": ""}, "dockerignore: dump"),
-        ({".env": "DECLINED=1\nNEW=1"}, "zlayer secret set shop.NEW --grant shop"),
+        ({".env": "DECLINED=1\nNEW=1"}, "zlayer env set shop NEW"),
+        (WITH_REDIS, "below services:  redis: {redis: 7}"),
+        (WITH_REDIS | {".env": "REDIS_URL=redis://localhost:6379"}, "below env:  REDIS_URL: ${URL:redis}"),
+        (WITH_REDIS | {".env": "REDIS_URL=rediss://a:b@eu.upstash.io"}, "zlayer env set shop REDIS_URL"),
         ({".env": "VITE_NEW=1"}, "ARG VITE_NEW"),
     ],
 )

@@ -25,7 +25,7 @@ let redraw = () => {};
 const ofService = (one, action) => path("deployments", one.deployment, "services", one.name, action);
 
 // `run` returns a promise; `done` is the text after it, or makes that text from its result.
-function button(live, role, text, name, done, run, ask, isBlocked = false) {
+export function button(live, role, text, name, done, run, ask, isBlocked = false) {
   const act = (value) => perform(`${text} ${name}`, done, () => run(value));
   return plainButton(live, role, text, name, () => (ask ? open({ ...ask, run: act }) : act()), isBlocked);
 }

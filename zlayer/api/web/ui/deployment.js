@@ -10,11 +10,12 @@ import { addresses, empty, errorNotice, heading, link, loading, section, state, 
 import { problemList } from "./problems.js";
 import { deploymentState, serviceState } from "./states.js";
 import { eventList } from "./timeline.js";
+import { variableSection } from "./variables.js";
 
 export const title = ([name]) => name;
 export const feeds = ([name]) => [deployment(name), revisions(name), events(name), PROBLEMS];
 
-export function view(live, [name]) {
+export function view(live, [name], redraw) {
   const head = heading(name);
   const key = `deployment ${name}`;
   if (live.error(key)) return [head, errorNotice(live.error(key))];
@@ -44,6 +45,7 @@ export function view(live, [name]) {
     problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),
     section("Services", services(found.services, list)),
     !found.deployment.base && environments(live, found),
+    variableSection(live, found, redraw),
     section("Revisions", history(live, name)),
     section("Timeline", eventList(live.value(`events ${name}/`))),
   ];

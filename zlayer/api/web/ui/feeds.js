@@ -108,6 +108,9 @@ export const revisions = (name) => plain(`revisions ${name}`, 10, "deployments",
 export const pastRevisions = (name, newest) => plain(`revisions ${name} ${newest}`, 600, "deployments", name, "revisions");
 export const variables = (name, service) =>
   plain(`variables ${name}/${service}`, 10, "deployments", name, "services", service, "variables");
+// The variables of all services, with their sources. `revision` only makes a new revision read them again.
+export const deploymentVariables = (name, revision) =>
+  plain(`deployment variables ${name} ${revision}`, 10, "deployments", name, "variables");
 export const backups = (name, service) =>
   plain(`backups ${name}/${service}`, 3, "deployments", name, "services", service, "backups");
 export const moments = (name, service) =>

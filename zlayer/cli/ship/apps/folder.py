@@ -10,7 +10,7 @@ from zlayer.base.files import decode_text
 from zlayer.cli.ship.ignore_core import IgnoreRules
 from zlayer.cli.ship.private_files import KEY_CONTENT, KEY_FIELD, SQLITE_CONTENT
 from zlayer.cli.ship.repository import ask_git, find_root, list_ignored
-from zlayer.convert import read_env_file
+from zlayer.convert.apps.dotenv import read_dotenv
 from zlayer.convert.apps.project import MAX_FILE_CHARS, Project
 from zlayer.convert.apps.variables import NAME
 from zlayer.convert.apps.writing import DOCKERFILE
@@ -41,10 +41,8 @@ class AppFolder:
         files = [name for name in ([f".env.{environment}"] if environment else _ENV_FILES) if self.project.read(name)]
         values: dict[str, str] = {}
         for file in files:
-            # Most libraries for .env keep a $ without braces, which is common in passwords
-            text = re.sub(r"\$(?!\{)", "\0", self.project.read(file))
-            pairs = read_env_file(text, source=file, has_bare_comments=True).items()
-            values |= {name: re.sub("\\\\?\0", "$", value or "") for name, value in pairs if NAME.fullmatch(name)}
+            pairs = read_dotenv(self.project.read(file), file).items()
+            values |= {name: value for name, value in pairs if NAME.fullmatch(name)}
         return values, " and ".join(files)
 
     def describe_inputs(self) -> dict[str, str]:

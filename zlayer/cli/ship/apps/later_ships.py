@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from zlayer.cli.ship.apps.first_ship import add_secrets, make_missing_files
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder, escape
+from zlayer.cli.ship.apps.new_needs import NewNeeds
 from zlayer.cli.ship.deployed import read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.ignore_core import IgnoreRules
@@ -16,11 +17,11 @@ from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.apps.detect import detect_app
 from zlayer.convert.apps.project import find
-from zlayer.convert.apps.variables import NEVER_COPIED, OWN_ADDRESS, PUBLIC, Values, is_remote_database, name_secret
-from zlayer.convert.apps.writing import DOCKERFILE, NO_VALUE
+from zlayer.convert.apps.variables import OWN_ADDRESS, Values, is_remote_database, name_secret
+from zlayer.convert.apps.writing import DOCKERFILE
 from zlayer.errors import InvalidError, SpecError
 from zlayer.model.deployment import Deployment
-from zlayer.spec.flow import quote_text, to_flow_style
+from zlayer.spec.flow import to_flow_style
 
 _CHANGES = {
     "lock": f"the project has other lock files than {DOCKERFILE} expects. Try: delete {DOCKERFILE}",
@@ -46,11 +47,11 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     remarks += [f"writing   {path.name} again" for path in files]
     warnings = [*_check_files(folder, text, ignored), *_check_arguments(source, text)]
     remarks += [f"warning: {warning}" for warning in warnings]
-    remarks += _name_new_variables(source, local, env_files)
-    source = replace(source, remarks=tuple(remarks), files=files, is_guessed=True)
+    needs = NewNeeds(reading, source, folder, local, env_files)
     if reading.client is None:
-        return source
+        return replace(source, remarks=(*remarks, *needs.describe(markers, None)), files=files, is_guessed=True)
     deployed = read_deployed(reading.client, spec.base or spec.name, reading.environment, reading.branch)
+    source = replace(source, remarks=(*remarks, *needs.describe(markers, deployed)), files=files, is_guessed=True)
     variables = _list_variables(spec) if deployed.keeps_origins else {}
     lacking = {
         name: one[3:] for name, one in variables.items() if one[:3] == "$S:" and one[3:] not in deployed.view.secrets
@@ -123,19 +124,6 @@ def _check_arguments(source: Source, dockerfile: str) -> Iterator[str]:
                 yield f"{source.environment} inherits {name}={value}. Try, in its entry: services: {line}"
             elif OWN_ADDRESS.fullmatch(name) and hosts and "://" in value and not any(host in value for host in hosts):
                 yield f"{name} is {value}, which is no host of the app. Try: correct it in {FILE}"
-
-
-def _name_new_variables(source: Source, local: Mapping[str, str], env_files: str) -> Iterator[str]:
-    """A name in a comment of the deployment file counts as known, unless `.env` had no value for it then."""
-    known, owner = {*re.findall(r"\w+", re.sub(rf"(?m)^ *#.*{NO_VALUE}$", "", source.text))}, source.parse().grantee
-    for name in (name for name in local if local[name] and name not in known and not NEVER_COPIED.fullmatch(name)):
-        yield f"new       {name} in {env_files} is not set. To leave it so, name it in a comment of {FILE}. Else:"
-        if PUBLIC.fullmatch(name):
-            yield f"            in {FILE}, below image.build.args:  {name}: {quote_text(local[name])}"
-            yield f"            in {DOCKERFILE}, before the build's RUN:  ARG {name}"
-        else:
-            yield f"            zlayer secret set {name_secret(owner, name)} --grant {owner}"
-            yield f"            in {FILE}, below env:  {name}: $S:{name_secret(owner, name)}"
 
 
 def _check_inherited_secrets(source: Source, lacking: Mapping[str, str]) -> None:

@@ -86,7 +86,7 @@ def build_container_spec(
             user=service.user,
             stop_signal=service.stop.signal,
         ),
-        resolve_env(service.env, services.workload_env(), secrets, where=where, filled=service.filled),
+        resolve_env(service.container_env, services.workload_env(), secrets, where=where, filled=service.filled),
         where=where,
     )
     mounts = build_mounts(service, services.paths, allocation.deployment, allocation.replica)

@@ -1,0 +1,233 @@
+"""`zlayer env`: variables that the server keeps for a deployment, beside its file."""
+
+import sys
+import time
+from collections.abc import Sequence
+from http import HTTPStatus
+from pathlib import Path
+from urllib.parse import urlencode
+
+import click
+
+from zlayer.base.files import decode_text
+from zlayer.base.redact import is_secret_name
+from zlayer.cli.connection import connect
+from zlayer.cli.lazy import AliasGroup
+from zlayer.cli.output import Rows, names_of, output_option, print_response, printable
+from zlayer.cli.parameters import DEPLOYMENT, environment_option
+from zlayer.cli.secrets.secret import read_bytes, read_value
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.responses import decode_response
+from zlayer.errors import DeployFailedError, TimedOutError
+from zlayer.model.api import DeploymentProgress
+from zlayer.model.security.variables import (
+    VARIABLE_NAME,
+    VariablesRequest,
+    VariablesResult,
+    VariablesRevision,
+    VariableView,
+)
+
+_SOURCES = {"stored": "zlayer env", "file": "the file", "node": "the node"}
+
+
+@click.group(cls=AliasGroup)
+def env() -> None:
+    """Environment variables that the server keeps, encrypted. A change needs no build and no edit of the file.
+
+    Every later `ship` or `deploy` keeps them, also from CI.
+
+    \b
+    Examples:
+      zlayer env set shop STRIPE_KEY LOG_LEVEL=debug
+      zlayer env ls shop
+      zlayer env rm shop LOG_LEVEL
+    """
+
+
+@env.command("ls")
+@click.argument("deployment", type=DEPLOYMENT)
+@environment_option
+@output_option
+def list_variables(deployment: str, environment: str, output: str) -> None:
+    """List each variable with its source and its services. Secret and stored values are never shown.
+
+    \b
+    Example:
+      zlayer env ls shop --env staging
+    """
+    print_response(read_variables(connect(), deployment, environment), output, list[VariableView], _table, names_of)
+
+
+@env.command("set")
+@click.argument("deployment", type=DEPLOYMENT)
+@click.argument("variables", metavar="[NAME[=VALUE]]...", nargs=-1)
+@click.option(
+    "--from-file",
+    type=click.Path(path_type=Path),
+    help="Read a .env file; with one NAME, read its value. -: from standard input.",
+)
+@click.option(
+    "--service",
+    "services",
+    multiple=True,
+    metavar="NAME",
+    help="Only this service gets them; may be repeated. [as before; else all whose image `ship` has built]",
+)
+@environment_option
+def set_variables(
+    deployment: str, variables: tuple[str, ...], from_file: Path | None, services: tuple[str, ...], environment: str
+) -> None:
+    """Store variables, and wait until the services run with them. A result that is not healthy is rolled back.
+
+    The value of a NAME without `=` is asked for, or read from a pipe. Do that for keys and passwords: other processes
+    can read a command line.
+
+    \b
+    Examples:
+      zlayer env set shop STRIPE_KEY LOG_LEVEL=debug
+      zlayer env set shop --from-file .env.production
+      zlayer env set shop --env preview --service worker QUEUE=slow
+
+    Of a .env file, values for a laptop are skipped, such as DEBUG and addresses on localhost. `--env preview` sets
+    the variables of all previews.
+    """
+    values, asked = _parse_arguments(variables)
+    if not variables and from_file is None:
+        raise click.UsageError(f"name a variable, for example: zlayer env set {deployment} LOG_LEVEL=debug")
+    if len(asked) > 1 and (from_file is not None or not sys.stdin.isatty()):
+        raise click.UsageError("a file or pipe gives the value of one NAME; for several, read a .env by --from-file")
+    client = connect()
+    read_variables(client, deployment, environment)  # a wrong name fails before a value is typed
+    if exposed := [name for name, value in values.items() if value and is_secret_name(name)]:
+        click.echo(f"note: your shell's history now has {', '.join(exposed)}. Without =VALUE, zlayer asks", err=True)
+    values |= {name: _read_text(name, from_file) for name in asked}
+    dotenv = decode_text(read_bytes(from_file), errors="replace") if from_file is not None and not asked else ""
+    request = VariablesRequest(environment=environment, values=values, dotenv=dotenv, services=services)
+    _change(client, deployment, request)
+
+
+@env.command("rm")
+@click.argument("deployment", type=DEPLOYMENT)
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@environment_option
+def remove_variables(deployment: str, names: tuple[str, ...], environment: str) -> None:
+    """Remove stored variables, and wait until the services run without them. `zlayer rollout undo` returns them.
+
+    \b
+    Example:
+      zlayer env rm shop LOG_LEVEL
+    """
+    _change(connect(), deployment, VariablesRequest(environment=environment, remove=tuple(dict.fromkeys(names))))
+
+
+def read_variables(client: ApiClient, deployment: str, environment: str = "") -> bytes:
+    """Return the server's list of `VariableView`. Raises ApiError."""
+    query = f"?{urlencode({'environment': environment})}" if environment else ""
+    return client.raw("GET", deployment_path(deployment, f"/variables{query}"))
+
+
+def list_stored_variables(client: ApiClient, deployment: str, environment: str = "") -> list[VariableView] | None:
+    """Return the variables of `zlayer env set`; None: the server has no such route or deployment for this caller."""
+    try:
+        raw = read_variables(client, deployment, environment)
+    except ApiError as exc:
+        if exc.status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT):
+            return None
+        raise
+    views = decode_response(raw, list[VariableView], client.transport.where)
+    return [view for view in views if view.source == "stored"]
+
+
+def send_variables(client: ApiClient, deployment: str, request: VariablesRequest) -> VariablesResult:
+    """Change variables, and print the server's warnings. Raises ApiError."""
+    result = client.send("POST", deployment_path(deployment, "/variables"), request, VariablesResult)
+    for warning in result.warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
+    return result
+
+
+def _parse_arguments(words: Sequence[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the values on the command line, and the names without one. No message repeats a word: it may be a key."""
+    values, asked = dict[str, str](), dict[str, None]()
+    for position, word in enumerate(words, start=1):
+        name, has_value, value = word.partition("=")
+        if not VARIABLE_NAME.fullmatch(name):
+            raise click.UsageError(f"variable {position} is neither NAME nor NAME=VALUE; put no spaces around the =")
+        if not has_value:
+            asked[name] = None
+            continue
+        try:
+            values[name] = value.encode().decode()
+        except UnicodeEncodeError as exc:
+            raise click.UsageError(f"the value of {name} is not UTF-8 text") from exc
+    if asked and any(not name.isupper() for name in asked) and len(words) == len(asked) > 1:
+        raise click.UsageError("write NAME=VALUE, or only NAME to be asked for the value")  # as in `env set A value`
+    return values, list(asked)
+
+
+def _read_text(name: str, path: Path | None) -> str:
+    value = read_value(name, path, is_random=False, is_raw=False)
+    if value.text is None:
+        raise click.UsageError(f"the value of {name} is not text; encode it, for example with base64")
+    return value.text
+
+
+def _change(client: ApiClient, deployment: str, request: VariablesRequest) -> None:
+    started_at = time.monotonic()
+    result = send_variables(client, deployment, request)
+    if not result.revisions:
+        names = ", ".join(result.changed)
+        click.echo(f"{names}: changed for the next deploy; no service runs now" if names else "nothing has changed")
+    failures = []
+    for revision in result.revisions:
+        try:
+            state = _wait(client, revision)
+        except (DeployFailedError, TimedOutError) as exc:  # the other previews have a revision, too
+            failures.append(exc)
+        else:
+            took_s = time.monotonic() - started_at
+            click.echo(f"{revision.deployment} revision {revision.revision}: {_describe_end(revision, state, took_s)}")
+    for failure in failures[1:]:
+        click.echo(f"error: {printable(str(failure))}", err=True)
+    if failures:
+        raise failures[0]
+
+
+def _wait(client: ApiClient, revision: VariablesRevision) -> DeploymentProgress:
+    from zlayer.cli.app.deploy import wait_for_revision  # slow to import, and `ls` does not need it
+    from zlayer.client.deploy import wait_for_verdict
+
+    with client.restarts.tolerate(None):
+        state = wait_for_revision(client, revision.deployment, revision.revision, timeout_s=None, is_erased=True)
+        wait_for_verdict(client, state, timeout_s=None)
+    return state
+
+
+def _describe_end(revision: VariablesRevision, state: DeploymentProgress, took_s: float) -> str:
+    """Return which services run with the change now. Jobs and stopped services get it at their next start."""
+    changed = [service for service in state.services if service.name in revision.services]
+    ready = [service.name for service in changed if service.rtype == "service" and service.replicas]
+    later = [service.name for service in changed if service.name not in ready]
+    parts = []
+    if ready:
+        parts.append(f"{_join(ready)} {'are' if len(ready) > 1 else 'is'} ready in {took_s:.0f} s")
+    if later:
+        parts.append(f"{_join(later)} will have the change at the next start")
+    return "; ".join(parts) or "no service has changed"
+
+
+def _join(names: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+
+
+def _table(views: list[VariableView]) -> Rows:
+    return ("NAME", "SOURCE", "SERVICES", "VALUE"), [
+        (
+            view.name,
+            _SOURCES.get(view.source, f"the secret {view.secret}"),
+            ", ".join(view.services) or "-",
+            view.value if view.source in ("file", "node") else "(hidden)",
+        )
+        for view in views
+    ]

@@ -1,0 +1,150 @@
+"""Decides which secret `zlayer env set` or `rm` changes for a name, or why it refuses. Pure; sees no values.
+
+A variable has one source: a name that the file gives never becomes a stored variable, too.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from zlayer.control.secrets.variables_core import list_default_services
+from zlayer.errors import ConflictError, InvalidError, NotFoundError
+from zlayer.model.deployment import Deployment, Service, env_source
+from zlayer.model.security.secrets import SecretRecord, StoredVariable
+from zlayer.model.security.variables import VariableOwner
+from zlayer.model.storage.written_data import find_database
+
+# zlayer reads these from the file, to find a database's data and to log in to it
+_DATABASE_SETTING = re.compile(r"PG\w+|(POSTGRES|MYSQL|MARIADB|MONGO|REDIS|VALKEY)\w+")
+
+
+class VariableState(msgspec.Struct, frozen=True, kw_only=True):
+    """The records that a change of variables depends on."""
+
+    owner: VariableOwner
+    specs: Sequence[Deployment]  # the owner's deployments: none, one, or its previews
+    production: Deployment | None
+    secrets: Mapping[str, SecretRecord]
+
+    @property
+    def services(self) -> list[Service]:
+        """The services of all `specs`."""
+        return [service for spec in self.specs for service in spec.services.values()]
+
+
+class SecretChoice(msgspec.Struct, frozen=True, kw_only=True):
+    """The secret that gets a variable's value."""
+
+    secret: str
+    variable: StoredVariable | None = None  # None: the file names the secret
+    warning: str = ""
+
+
+def check_services(state: VariableState, services: Sequence[str]) -> None:
+    """Raise NotFoundError for a service that the running deployments lack."""
+    known = sorted({service.name for service in state.services})
+    if known and (unknown := [name for name in services if name not in known]):
+        raise NotFoundError(
+            f"{state.owner.grantee} has no service {unknown[0][:100]}",
+            why=f"its services: {', '.join(known)}",
+            fix="name one of them",
+        )
+
+
+def choose_secret(state: VariableState, name: str, services: Sequence[str]) -> SecretChoice:
+    """Return where the value of a variable is stored. `services`: those that the user has named.
+
+    Raises ConflictError if the file gives the variable, and InvalidError if no service would get it.
+    """
+    owner, secret = state.owner, state.secrets.get(state.owner.name_secret(name))
+    is_own = secret is not None and owner.owns(secret.variable)
+    former = secret.variable if secret is not None and is_own and secret.variable and secret.variable.is_set else None
+    wanted = tuple(sorted(set(services))) or (former.services if former is not None else ())
+    receivers = wanted or _list_defaults(state)
+    concerned = (one for one in state.services if one.name in receivers or not (wanted or former))
+    if givers := [service for service in concerned if name in service.env]:
+        return _choose_file_secret(state, name, givers)
+    if secret is not None and not is_own and (secret.variable is not None or secret.may_use != (owner.grantee,)):
+        why = "the variable's value would be stored under this name"
+        raise ConflictError(f"the secret {secret.name} exists already", why=why, fix=f"zlayer secret rm {secret.name}")
+    _check_receivers(state, name, receivers)
+    dropped = sorted({one.name for one in state.services if name in one.variables and one.name not in receivers})
+    return SecretChoice(
+        secret=owner.name_secret(name),
+        variable=StoredVariable(base=owner.base, environment=owner.environment, name=name, services=wanted),
+        warning=f"{name} is removed from {', '.join(dropped)}: a stored variable has one value" if dropped else "",
+    )
+
+
+def choose_removal(state: VariableState, name: str) -> SecretChoice:
+    """Return the stored variable as removed. Its value stays for rollbacks. Raises NotFoundError, ConflictError."""
+    secret = state.secrets.get(state.owner.name_secret(name))
+    givers = [service for service in state.services if name in service.env]
+    if secret is not None and secret.variable and state.owner.owns(secret.variable) and secret.variable.is_set:
+        return SecretChoice(
+            secret=secret.name,
+            variable=msgspec.structs.replace(secret.variable, is_set=False),
+            warning=f"the file still gives {name} to {_name_all(givers)}" if givers else "",
+        )
+    if givers:
+        raise ConflictError(
+            f"{name} is in the file of {state.owner.grantee}", fix=f"delete {_describe_edit(name, givers)}"
+        )
+    raise NotFoundError(f"{state.owner.grantee} has no variable {name}", fix=f"zlayer env ls {state.owner.words}")
+
+
+def _list_defaults(state: VariableState) -> tuple[str, ...]:
+    return tuple(sorted({name for spec in state.specs for name in list_default_services(spec, state.production)}))
+
+
+def _check_receivers(state: VariableState, name: str, receivers: Sequence[str]) -> None:
+    if state.specs and not receivers:
+        raise InvalidError(
+            f"no service of {state.owner.grantee} would get {name}",
+            why="by default, only services get it that run an image which `zlayer ship` has built",
+            fix=f"add --service with one of {_name_all(state.services)}",
+        )
+    databases = [one for one in state.services if one.name in receivers and find_database(one) is not None]
+    if databases and _DATABASE_SETTING.fullmatch(name):
+        raise InvalidError(
+            f"{name} of the database {databases[0].name} must be in the file",
+            why="backups and upgrades read it there",
+            fix=f"write it below services.{databases[0].name}.env",
+        )
+
+
+def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Service]) -> SecretChoice:
+    """Return the secret by which the file gives the variable, if nothing else depends on that secret."""
+    sources = {env_source(service.env[name]) for service in givers}
+    kind, text = min(sources)
+    secret = state.secrets.get(text) if (kind, len(sources)) == ("secret", 1) else None
+    if secret is None:
+        others = sorted(set(_list_defaults(state)) - {service.name for service in givers})
+        narrower = f"; to give it only to other services: --service {others[0]}" if others else ""
+        raise ConflictError(
+            f"the file gives {name} to {_name_all(givers)}",
+            why="a variable has one source",
+            fix=f"change {_describe_edit(name, givers)}. Or delete it there, and then repeat this command{narrower}",
+        )
+    is_generated = any(secret.name in spec.generated for spec in state.specs)
+    if secret.may_use != (state.owner.grantee,):
+        why = "each preview has its own" if is_generated else "other deployments may use that secret, too"
+        raise ConflictError(
+            f"{name} is the secret {secret.name}",
+            why=why,
+            fix=f"to change that secret: zlayer secret rotate {secret.name}",
+        )
+    further = [one for one in state.services if secret.name in one.secret_places and one not in givers]
+    warning = f"{name} is the secret {secret.name}, which changes for {_name_all(further)}, too" if further else ""
+    return SecretChoice(secret=secret.name, warning=warning)
+
+
+def _describe_edit(name: str, givers: Sequence[Service]) -> str:
+    if givers[0].like_docker:
+        return f"{name} in the compose file or its .env, and type zlayer ship"
+    return f"services.{givers[0].name}.env.{name} in the deployment file, and ship or deploy it"
+
+
+def _name_all(services: Sequence[Service]) -> str:
+    return ", ".join(sorted({service.name for service in services}))
