@@ -30,7 +30,7 @@ def trust() -> None:
 
 @trust.command()
 @click.argument("provider", type=click.Choice(["github", "gitlab"]))
-@click.argument("repository", metavar="[OWNER/NAME]", default="")
+@click.argument("repository", metavar="OWNER/NAME", default="")
 @click.option("--deployment", default="", metavar="NAME", help="The deployment that the jobs may deploy.")
 @click.option("--branch", default="main", show_default=True, help="Only jobs of this branch. GitLab: a protected one.")
 @click.option("--workflow", default="", metavar="FILE", help="GitHub: only jobs of this file, such as deploy.yml.")
