@@ -29,8 +29,13 @@ export function variableSection(live, { deployment, services }, redraw) {
   return section(
     "Variables",
     live.error(feed.key) ? errorNotice(live.error(feed.key)) : list(live, live.value(feed.key), change),
-    warnings.map((text) => h("p", { class: "notice", key: text }, text)),
-    may(live, "operator") && h("div", { class: "variables", key: deployment.name }, forms(deployment, services, change)),
+    may(live, "operator") &&
+      h(
+        "div",
+        { class: "variables", key: deployment.name },
+        warnings.map((text) => h("p", { class: "notice", key: text }, text)),
+        forms(deployment, services, change),
+      ),
   );
 }
 
@@ -91,7 +96,7 @@ function forms(deployment, services, change) {
       "form",
       { key: "one", onsubmit: save(({ variable, content }) => ({ values: { [variable.value.trim()]: content.value } })) },
       h("label", { for: "variable-name" }, "Name"),
-      h("input", { id: "variable-name", name: "variable", placeholder: "STRIPE_KEY", ...text }),
+      h("input", { id: "variable-name", name: "variable", ...text }),
       h("label", { for: "variable-value" }, "Value"),
       h("textarea", { id: "variable-value", name: "content", rows: 1, ...text, required: false }),
       controls("variable-service"),
