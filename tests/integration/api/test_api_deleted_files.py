@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from rig.control.control_plane import Answer, ControlPlane, serving
 
-from zlayer.api.routes import deleted_files
+from zlayer.api import deleted_files
 from zlayer.errors import NotServedError
 from zlayer.link.work import FindDataFiles
 from zlayer.model.storage.data_files import DataFiles, DataPath

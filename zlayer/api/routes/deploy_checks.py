@@ -17,14 +17,14 @@ from zlayer.api.auth.authorization import (
     may_store_secrets,
 )
 from zlayer.api.auth.callers import caller_hash
+from zlayer.api.built_sites import check_new_sites
 from zlayer.api.deps import ServerDeps
-from zlayer.api.routes.built_sites import check_new_sites
+from zlayer.api.promotions import find_promotion, name_images
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
     find_losses,
     with_strict_upgrades,
 )
-from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
 from zlayer.config import ApiLimits
 from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, repository_of, with_consent

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 import msgspec
 
+from zlayer.api.deleted_files import DeletedFiles, FileCheck
 from zlayer.api.deps import ServerDeps
-from zlayer.api.routes.deleted_files import DeletedFiles, FileCheck
 from zlayer.base.redact import hide_passwords
 from zlayer.control.admission.senders import Submission
 from zlayer.data import describe_upgrade, find_undo_losses

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from rig.cli.source_apps import EXPRESS, HELLO, package, write_app
 
-from zlayer.api.routes.built_sites import check_output
+from zlayer.api.built_sites import check_output
 from zlayer.cli.ship.apps.first_ship import may_guard_files
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
