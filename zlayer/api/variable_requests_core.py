@@ -11,6 +11,7 @@ import msgspec
 from zlayer.control.secrets.variable_changes_core import (
     SecretChoice,
     VariableState,
+    check_environment,
     check_services,
     choose_removal,
     choose_secret,
@@ -43,6 +44,7 @@ class VariablePlan(msgspec.Struct, frozen=True, kw_only=True):
 def plan_request(state: VariableState, request: VariablesRequest) -> VariablePlan:
     """Return what the request stores. Raises InvalidError, ConflictError, NotFoundError, TooLargeError."""
     _check_request(request)
+    check_environment(state, is_declared=request.is_declared)
     check_services(state, request.services)
     choices = {name: choose_removal(state, name) for name in request.remove}
     warnings = []
@@ -56,6 +58,8 @@ def plan_request(state: VariableState, request: VariablesRequest) -> VariablePla
         try:
             choices[name] = _choose_for_pasted(state, name, request)
         except ConflictError:
+            if not state.specs and state.production is None:
+                raise
             skipped[name] = "the deployment file gives it"
     values = {name: value for name, value in (pasted | request.values).items() if name not in request.remove}
     if len(choices) > MAX_VARIABLES:
@@ -96,7 +100,7 @@ def _read_pasted(text: str) -> tuple[dict[str, str], dict[str, str]]:
     if "\0" in text:
         raise InvalidError("the .env has NUL bytes", fix="save it as UTF-8 text")
     substitutions: list[Substitution] = []
-    found = read_dotenv(text, ".env", substitutions.append)
+    found = read_dotenv(text, "the file", substitutions.append)
     skipped = {name: why for name, value in found.items() if (why := why_not_copied(name, value))}
     skipped |= {
         one.name: "it refers to a variable that the file lacks" for one in substitutions if one.has_unset_variable

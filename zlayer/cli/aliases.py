@@ -75,6 +75,8 @@ HINTS: Mapping[str, str] = {  # the words after `zlayer` → what to type instea
     **dict.fromkeys(("domain", "domains", "domains:add"), _DOMAIN),
     **dict.fromkeys(("connect", "pg:psql", "redis:cli"), _DATABASE),
     **dict.fromkeys(("open", "apps:open"), "`zlayer status` prints each app's URL, and `zlayer ui` the dashboard's"),
+    "releases": "`zlayer rollout history DEPLOYMENT`",
+    "addons:create": "write a database below `services` in zlayer.yaml, such as `redis: {redis: 7}`, and ship",
     "ps:scale": "`zlayer scale DEPLOYMENT/SERVICE COUNT`",
     "up": f"{_DEPLOY}; for a compose file or a Dockerfile: `zlayer ship`; to convert only: {_CONVERT}",
     "stack": f"convert the compose file: {_CONVERT}",

@@ -19,6 +19,7 @@ from zlayer.model.api import DeploymentProgress, ServiceDetails
 FILE = "zlayer.yaml"
 _MAX_FILE_BYTES = 1 << 20
 _TOP_LEVEL = re.compile(r"""(?m)^["']?(deployment|environments)["']?[ \t]*:[ \t]*["']?([\w-]*)""")
+_KEY = re.compile(r"""([\w-]+)["']?[ \t]*:""")
 _VARIABLE = re.compile(r"\w+=.*|[A-Z_][A-Z0-9_]*", re.ASCII | re.DOTALL)
 
 # What a command takes first: either a deployment or one of its services, only one of these, or a deployment before
@@ -46,6 +47,7 @@ class Project(NamedTuple):
 
     deployment: str
     has_environments: bool
+    keys_of_environments: frozenset[str]  # all keys from there on, at any depth
 
 
 def read_project(folder: Path) -> Project | None:
@@ -54,10 +56,14 @@ def read_project(folder: Path) -> Project | None:
 
     try:
         with (folder / FILE).open("rb") as file:
-            keys = dict(_TOP_LEVEL.findall(decode_text(file.read(_MAX_FILE_BYTES), errors="replace")))
+            text = decode_text(file.read(_MAX_FILE_BYTES), errors="replace")
     except OSError:
         return None
-    return Project(keys["deployment"], "environments" in keys) if keys.get("deployment") else None
+    found = {line[1]: line for line in _TOP_LEVEL.finditer(text)}
+    if "deployment" not in found or not found["deployment"][2]:
+        return None
+    below = text[found["environments"].end() :] if "environments" in found else ""
+    return Project(found["deployment"][2], "environments" in found, frozenset(_KEY.findall(below)))
 
 
 def add_project_name(root: click.Context, name: str, command: click.Command, words: list[str]) -> list[str]:
@@ -90,8 +96,12 @@ def add_project_name(root: click.Context, name: str, command: click.Command, wor
     if not target:
         return words
     if key in CHANGING and project.has_environments:
-        example = f"zlayer {key} {target}"
-        raise click.UsageError(f"{FILE} has environments, so a change needs the name. For production: {example}")
+        environment = parsed.get("environment")
+        if isinstance(environment, str):
+            example = f"zlayer {key} {target} --env {environment} …"
+        else:
+            example = f"for production, zlayer {key} {target} …"
+        raise click.UsageError(f"{FILE} has environments, so a change needs the name: {example}")
     click.echo(f"using {target}, from {FILE}", err=True)
     if not isinstance(word, str) or kind == "variables":
         return [*words[:start], target, *arguments]

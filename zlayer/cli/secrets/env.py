@@ -15,6 +15,7 @@ from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, names_of, output_option, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, environment_option
+from zlayer.cli.project_folder import read_project
 from zlayer.cli.secrets.secret import read_bytes, read_value
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.responses import decode_response
@@ -103,7 +104,13 @@ def set_variables(
         click.echo(f"note: your shell's history now has {', '.join(exposed)}. Without =VALUE, zlayer asks", err=True)
     values |= {name: _read_text(name, from_file) for name in asked}
     dotenv = decode_text(read_bytes(from_file), errors="replace") if from_file is not None and not asked else ""
-    request = VariablesRequest(environment=environment, values=values, dotenv=dotenv, services=services)
+    request = VariablesRequest(
+        environment=environment,
+        is_declared=_is_declared(deployment, environment),
+        values=values,
+        dotenv=dotenv,
+        services=services,
+    )
     _change(client, deployment, request)
 
 
@@ -164,6 +171,13 @@ def _parse_arguments(words: Sequence[str]) -> tuple[dict[str, str], list[str]]:
     if asked and any(not name.isupper() for name in asked) and len(words) == len(asked) > 1:
         raise click.UsageError("write NAME=VALUE, or only NAME to be asked for the value")  # as in `env set A value`
     return values, list(asked)
+
+
+def _is_declared(deployment: str, environment: str) -> bool:
+    """Return whether this folder's deployment file has the environment."""
+    project = read_project(Path()) if environment else None
+    is_same_app = project is not None and project.deployment.lower() == deployment.lower()
+    return project is not None and is_same_app and environment in project.keys_of_environments
 
 
 def _read_text(name: str, path: Path | None) -> str:

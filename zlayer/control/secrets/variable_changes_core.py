@@ -11,6 +11,7 @@ import msgspec
 from zlayer.control.secrets.variables_core import list_default_services
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.deployment import Deployment, Service, env_source
+from zlayer.model.previews import PREVIEW
 from zlayer.model.security.secrets import SecretRecord, StoredVariable
 from zlayer.model.security.variables import VariableOwner
 from zlayer.model.storage.written_data import find_database
@@ -61,6 +62,8 @@ def choose_secret(state: VariableState, name: str, services: Sequence[str]) -> S
     is_own = secret is not None and owner.owns(secret.variable)
     former = secret.variable if secret is not None and is_own and secret.variable and secret.variable.is_set else None
     wanted = tuple(sorted(set(services))) or (former.services if former is not None else ())
+    if not state.specs and former is None:
+        _check_without_deployment(state, name)
     receivers = wanted or _list_defaults(state)
     concerned = (one for one in state.services if one.name in receivers or not (wanted or former))
     if givers := [service for service in concerned if name in service.env]:
@@ -94,6 +97,35 @@ def choose_removal(state: VariableState, name: str) -> SecretChoice:
     raise NotFoundError(f"{state.owner.grantee} has no variable {name}", fix=f"zlayer env ls {state.owner.words}")
 
 
+def _check_without_deployment(state: VariableState, name: str) -> None:
+    """Raise ConflictError if the file, which would win, may give the name. Environments inherit production's."""
+    owner = state.owner
+    if state.production is None:
+        raise ConflictError(
+            f"{owner.base} is not deployed",
+            why=f"so it is unknown whether its file gives {name}",
+            fix="deploy it first. If the file gives a secret, change that: zlayer secret ls, zlayer secret rotate NAME",
+        )
+    if givers := [service for service in state.production.services.values() if name in service.env]:
+        raise ConflictError(
+            f"the file gives {name} to {_name_all(givers)}, and {owner.environment} inherits that line",
+            why="a variable has one source",
+            fix=f"give it another value in environments.{owner.environment}, or in .env.{owner.environment}, and ship",
+        )
+
+
+def check_environment(state: VariableState, *, is_declared: bool) -> None:
+    """Raise NotFoundError for an environment that may be a typing mistake. `is_declared`: the sender's file has it."""
+    owner, production = state.owner, state.production
+    has_previews = owner.environment == PREVIEW and production is not None and production.previews is not None
+    has_variables = any(owner.owns(secret.variable) for secret in state.secrets.values())
+    if owner.environment and not (state.specs or is_declared or has_previews or has_variables):
+        raise NotFoundError(
+            f"{owner.base} has no environment {owner.environment}",
+            fix="check the name. Before its first ship, type this in the folder whose zlayer.yaml declares it",
+        )
+
+
 def _list_defaults(state: VariableState) -> tuple[str, ...]:
     return tuple(sorted({name for spec in state.specs for name in list_default_services(spec, state.production)}))
 
@@ -125,7 +157,7 @@ def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Servic
         raise ConflictError(
             f"the file gives {name} to {_name_all(givers)}",
             why="a variable has one source",
-            fix=f"change {_describe_edit(name, givers)}. Or delete it there, and then repeat this command{narrower}",
+            fix=f"change {_describe_edit(name, givers)}. Or delete it there, ship, and repeat this{narrower}",
         )
     is_generated = any(secret.name in spec.generated for spec in state.specs)
     if secret.may_use != (state.owner.grantee,):

@@ -17,7 +17,8 @@ from zlayer.model.storage.written_data import find_database
 from zlayer.spec import describe_variables
 from zlayer.spec.reference import BUILT_REGISTRY
 
-_BUILT_IMAGE = re.compile(rf"{re.escape(BUILT_REGISTRY)}/[^/]+/[^/]+:[0-9a-f]{{12}}")  # see `built_image_name`
+# See `built_image_name`. In a plan before the build, the name has no tag.
+_BUILT_IMAGE = re.compile(rf"{re.escape(BUILT_REGISTRY)}/[^/]+/[^/:]+(?::[0-9a-f]{{12}})?")
 
 
 def list_stored(owner: VariableOwner, secrets: Iterable[SecretRecord]) -> dict[str, StoredVariable]:

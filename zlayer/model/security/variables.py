@@ -57,6 +57,7 @@ class VariablesRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     """Changes of stored variables, which make one revision."""
 
     environment: str = ""  # `preview`: all previews
+    is_declared: bool = False  # the sender's file has that environment, so it need not be deployed yet
     values: dict[str, str] = {}
     dotenv: str = ""  # the text of a `.env` file. Its values for a laptop are skipped, such as DEBUG
     remove: tuple[str, ...] = ()

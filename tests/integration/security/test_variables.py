@@ -13,6 +13,7 @@ from rig.control.fake_nodes import shop
 from zlayer.model.deployment import Deployment, FixedScale, ImageSpec, Job, Service
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.security.secrets import SecretRequest
+from zlayer.spec.reference import built_image_name
 
 pytestmark = pytest.mark.root
 
@@ -78,6 +79,14 @@ def test_variables_go_to_the_apps_own_services_in_one_revision_and_no_output_has
     assert "LEVEL: ${LEVEL}" in laptop.type("export", "compose", laptop.name).said.replace('"', "")
 
 
+def test_a_plan_before_the_build_keeps_the_variables(laptop: Sender, server: Server) -> None:
+    deploy(laptop)
+    env(laptop, "set", "KEY=1")
+    unbuilt = built("web", image=ImageSpec(name=built_image_name("shop", "web")))
+    plan = server.call(server.plane.admission.preview(Deployment(name=laptop.name, services={"web": unbuilt})))
+    assert [change.field for change in plan.fields if ".web." in change.field] == ["services.web.image.name"]
+
+
 def test_a_later_value_stays_with_the_named_services(laptop: Sender) -> None:
     deploy(laptop)
     env(laptop, "set", "KEY=1", "--service", "search")
@@ -100,9 +109,10 @@ def test_variables_outlast_down_and_a_limited_key_may_not_change_them(laptop: Se
     deploy(laptop)
     env(laptop, "set", "A=1")
     server.down(laptop.name)
-    assert "for the next deploy" in env(laptop, "set", "B=2")
+    assert "for the next deploy" in env(laptop, "set", "A=2")
+    assert "unknown whether its file gives B" in env(laptop, "set", "B=2", code=1)
     deploy(laptop)
-    assert (given(laptop, "A")["web"], given(laptop, "B")["web"]) == ("1", "2")
+    assert (given(laptop, "A")["web"], given(laptop, "B")) == ("2", {})
     for role, deployments in (("deployer", ()), ("operator", (laptop.name,))):
         laptop.token = server.call(server.remote.token(role, *deployments))
         env(laptop, "set", "A=3", code=1)
@@ -134,7 +144,10 @@ def test_a_variable_has_one_source(laptop: Sender, server: Server) -> None:
 
 def test_each_environment_has_its_own_and_all_previews_share_theirs(laptop: Sender) -> None:
     name = laptop.name
-    deploy(laptop, previews=PreviewPolicy())
+    deploy(laptop, built("web", env={"INHERITED": "1"}), previews=PreviewPolicy())
+    laptop.write({"zlayer.yaml": f"deployment: {name}\nenvironments: {{staging: {{}}}}\n"})
+    assert "has no environment stagin" in env(laptop, "set", "KEY=1", "--env", "stagin", code=1)
+    assert "staging inherits" in env(laptop, "set", "INHERITED=2", "--env", "staging", code=1)
     env(laptop, "set", "KEY=live", "ONLY=production")
     assert "for the next deploy" in env(laptop, "set", "KEY=staging", "--env", "staging")
     deploy(laptop, name=f"{name}-staging", base=name, environment="staging")
@@ -150,6 +163,7 @@ def test_each_environment_has_its_own_and_all_previews_share_theirs(laptop: Send
 
 def test_an_unrelated_app_with_an_environments_name_gets_none_of_its_variables(laptop: Sender) -> None:
     deploy(laptop)
+    laptop.write({"zlayer.yaml": f"deployment: {laptop.name}\nenvironments:\n  staging: {{}}\n"})
     env(laptop, "set", "KEY=1", "--env", "staging")
     deploy(laptop, name=f"{laptop.name}-staging")
     assert given(laptop, "KEY", f"{laptop.name}-staging") == {}
@@ -204,6 +218,7 @@ def test_a_change_in_a_project_with_environments_needs_the_name(laptop: Sender) 
     laptop.write({"zlayer.yaml": f"deployment: {laptop.name}\nenvironments:\n  staging: {{}}\n"})
     refused = laptop.type("env", "set", "A=1", answers="")
     assert (refused.code, f"zlayer env set {laptop.name}" in refused.said) == (2, True)
+    assert f"{laptop.name} --env staging" in laptop.type("env", "set", "--env", "staging", "A=1", answers="").said
     assert laptop.type("env", "ls", answers="").code == 0
 
 
