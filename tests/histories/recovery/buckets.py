@@ -13,7 +13,7 @@ from histories.virtual_time import VirtualClock
 from zlayer.errors import DataBackupError
 from zlayer.model.storage.data import NO_REPOSITORY
 from zlayer.node.agent.data.restic import Stored
-from zlayer.node.agent.data.restic_core import WRONG_PASSWORD
+from zlayer.node.agent.data.restic_core import WRONG_PASSWORD, describe_exit
 
 RUN_S = 0.4
 
@@ -44,6 +44,7 @@ class Buckets:
         self.deletions: list[tuple[str, float, Saved]] = []  # by whom, when, what
         self.written: list[Saved] = []
         self.listings = 0
+        self.is_unreachable = False
 
     def copy(self, target: str) -> dict[str, Repository]:
         """Return the repositories of one target as they are now."""
@@ -66,6 +67,8 @@ class Process:
 
     async def __aenter__(self) -> Self:
         await asyncio.sleep(RUN_S)
+        if self._buckets.is_unreachable:
+            raise describe_exit(self._argv[0], "Fatal: unable to open config file: dial tcp: i/o timeout")
         return self
 
     async def __aexit__(self, *_: object) -> None:

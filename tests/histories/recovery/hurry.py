@@ -1,15 +1,18 @@
 """What an operator in a hurry types while data is missing. Any command may be refused, and none confirms a loss.
 
 After each one, whatever has run must have had the rows and files of its backup. The first advice of `status` and of
-`why` must be a command that can be typed.
+`why` must be a command that can be typed; during an outage it may fail. `restore --all` may exit with 0 only if all
+data is back.
 """
 
 import asyncio
+import contextlib
 import random
 from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from histories.commands import RESTORE_ALL
 from histories.recovery.apps import find_database, read_files, read_spec
 from histories.recovery.machine import FILES, WRITERS
 from histories.recovery.site import Site
@@ -26,6 +29,8 @@ STEPS = (
     *("job run SERVICE", "backup create SERVICE", "restore SERVICE --undo", "restore --all"),
     *("follow status", "follow why SERVICE", "deploy", "down and deploy", "rename the database", "add a writer"),
 )
+# These ask the targets and the nodes, so they are drawn more often during an outage
+OUTAGE_STEPS = ("start each service", RESTORE_ALL)
 
 
 class Hurry:
@@ -39,7 +44,11 @@ class Hurry:
         self._log: list[str] = []
 
     def draw_steps(self) -> list[str]:
-        return self._chance.choices(STEPS, k=self._chance.randint(1, 5))
+        steps = self._chance.choices(STEPS, k=self._chance.randint(1, 5))
+        if self._site.has_outage:
+            for step in self._chance.sample(OUTAGE_STEPS, self._chance.randint(1, len(OUTAGE_STEPS))):
+                steps.insert(self._chance.randint(0, len(steps)), step)
+        return steps
 
     async def play(self, steps: Sequence[str]) -> None:
         """Raises ViolationError."""
@@ -56,6 +65,7 @@ class Hurry:
 
     async def finish(self) -> None:
         """After `restore --all`: deploy the first file again, which also starts what was stopped."""
+        self._check_restored()
         await self._check()
         await self._deploy(self._first_spec)
         await asyncio.sleep(PAUSE_S)
@@ -83,8 +93,17 @@ class Hurry:
                 if (writer := spec.services.get(WRITERS[0])) is not None:
                     late = msgspec.structs.replace(writer, name="late", backup=None)
                     await self._deploy(msgspec.structs.replace(spec, services={**spec.services, "late": late}))
+            case ["start", "each", "service"]:
+                for name in spec.services:
+                    with contextlib.suppress(ZlayerError):
+                        await self._type(f"start shop/{name}")
             case _:
-                await self._site.control.run(line)
+                await self._type(line)
+
+    async def _type(self, line: str) -> None:
+        await self._site.control.run(line)
+        if line == RESTORE_ALL:
+            self._check_restored()
 
     async def _deploy(self, spec: Deployment) -> None:
         losses = await find_losses(self._site.control.deps, spec)
@@ -111,10 +130,15 @@ class Hurry:
         for line in read_commands(advice, service)[:1]:
             self._log.append(f"advice: {line}")
             try:
-                await self._site.control.run(line)
+                await self._type(line)
             except ZlayerError as exc:
-                if not read_commands(str(exc), service):
+                if not (self._site.has_outage or read_commands(str(exc), service)):
                     raise ViolationError(f"8: the advice fails, and names no other: {exc}; {self._log}") from exc
+
+    def _check_restored(self) -> None:
+        """Check the disks, because the operator may have stopped a service that has its data."""
+        if not self._site.has_rows(self._rows) or read_files(self._site) != self._files:
+            raise ViolationError(f"9: restore --all has exited with 0, and data is missing, after {self._log}")
 
     async def _check(self) -> None:
         rows = await self._site.read_service()

@@ -8,6 +8,7 @@
 6. A replaced recovery key opens nothing, except during a fork and for 7 days after a restore of the state.
 7. Each service keeps the backups that its own `keep` names.
 8. No command and no advice starts a service without the data that a backup has; see `hurry.py`.
+9. `restore --all` exits with 0 only if all data is back, also during an outage of the targets or of a disk.
 """
 
 import asyncio

@@ -131,6 +131,7 @@ class Machine(Node):
         self.slots: dict[int, dict[str, int]] = {}  # by inode
         self.logs: dict[int, list[int]] = {}  # the same
         self.is_older = False  # it reads messages as zlayer 0.3.0 does
+        self.is_disk_slow = False  # checks for files time out
         self.data = NodeData(self.paths, None, None)
         self._runner = WorkRunner(node=name, runtime=None, wake_and_wait=None, log_path=None, data=self.data)
         self._uploads: dict[str, tuple[Replica, DatabaseUploads, asyncio.Task[None]]] = {}
@@ -150,6 +151,8 @@ class Machine(Node):
         if not self.is_reached:
             raise UnreachableError(f"{self.name} does not answer")
         kind = type(work).__name__
+        if self.is_disk_slow and kind in ("MeasureVolumes", "FindFillable"):
+            raise UnreachableError(f"{self.name} does not answer in time")
         if self.is_older:
             if kind == "FindEmptyStart":
                 raise NotServedError("the node cannot do this yet")

@@ -19,7 +19,7 @@ from histories.recovery.buckets import Buckets, Process
 from histories.recovery.machine import FILES, Database, DumpSave, Machine
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
-from histories.simulated_server import SERVER, Server
+from histories.simulated_server import DATA, SERVER, Server
 from histories.virtual_time import VirtualClock
 from zlayer.api.routes import data as routes
 from zlayer.base.aio import supervise
@@ -41,6 +41,7 @@ from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import CLUSTER, Put, Tables, WatchCache
 
 CONFIG = Config()
+OUTAGES = ("targets", "disk")  # no target answers; the server cannot check its volumes for files
 _LOOPS = {
     "checks of backup targets",
     *("backups", "backups of data", "copies of backups", "continuous backups", "later backups of data"),
@@ -207,6 +208,24 @@ class Site(SimulatedWorld):
             for machine in {self.machine, *self.workers} - {*survivors}:
                 machine.end_uploads(of_running=True)
                 self._stop_processes(machine)
+
+    @contextlib.contextmanager
+    def suffer(self, outage: str) -> Iterator[None]:
+        """Cause one of `OUTAGES` until the block ends. Empty: none."""
+        self._buckets.is_unreachable, self.machine.is_disk_slow = outage == "targets", outage == "disk"
+        try:
+            yield
+        finally:
+            self._buckets.is_unreachable = self.machine.is_disk_slow = False
+
+    @property
+    def has_outage(self) -> bool:
+        return self._buckets.is_unreachable or self.machine.is_disk_slow
+
+    def has_rows(self, rows: set[int]) -> bool:
+        """Return whether a node that runs has these rows in the database's volume."""
+        folders = (node.folders.get((DATA, "")) for node in self._nodes.values() if node.is_on)
+        return any(folder is not None and rows <= folder.rows for folder in folders)
 
     def write(self) -> None:
         """Add a row to the database, if it runs."""

@@ -12,7 +12,7 @@ from histories.recovery.apps import find_database, read_files, shop
 from histories.recovery.buckets import Buckets
 from histories.recovery.hurry import Hurry
 from histories.recovery.machine import FILES, Machine
-from histories.recovery.site import Site
+from histories.recovery.site import OUTAGES, Site
 from histories.rules import ViolationError
 from histories.simulated_nodes import Folder
 from histories.simulated_server import DATA, SERVER
@@ -393,7 +393,8 @@ class Story:
 
     async def _recover_in_hurry(self, site: Site, steps: Sequence[str]) -> None:
         hurry = Hurry(site, self.chance, self.saved, self.saved_files)
-        await hurry.play(steps or hurry.draw_steps())
+        with site.suffer("" if steps else self.chance.choice(("", *OUTAGES))):
+            await hurry.play(steps or hurry.draw_steps())
         await restore_all(site)
         await hurry.finish()
 

@@ -15,9 +15,10 @@ from histories.recovery.invariants import MEMORY, History, make_history, run, si
 from histories.recovery.site import simulated_programs
 from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, Story, read_rows, restore_all
 from histories.simulated_server import CommandFailedError
+from zlayer.cli.storage import restore_all as restore_all_command
 from zlayer.config import BackupConfig, SpecLimits
 from zlayer.control.jobs.cron_core import check_schedule
-from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import ConflictError
 from zlayer.model.jobs import JobRecord
 from zlayer.model.security.access import ApiKeyRecord
@@ -27,6 +28,9 @@ from zlayer.spec import parse
 
 SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass"), True, 3)
 UPLOADS = History(("upload", "upload", "days_pass", "recovery"), False, app=WHOLE_APP)
+# A change of the steps changes what a seed draws. The tests `test_the_seeds_find_*` then fail: choose other seeds
+SLOW_DISK_SEED = 6
+UNREACHABLE_TARGET_SEED = 1904  # its restored state lists no backup
 SAMPLE = [
     SETTLED_FORK,
     UPLOADS,
@@ -88,6 +92,35 @@ def test_the_sample_finds_the_deletion_of_what_a_replaced_server_wrote_later(mon
 def test_a_random_history_draws_only_possible_steps() -> None:
     violation, done = simulate(history := make_history(3))
     assert (violation, len(done)) == ("", len(history.steps))
+
+
+@pytest.mark.parametrize("seed", [SLOW_DISK_SEED, UNREACHABLE_TARGET_SEED])
+def test_a_random_history_with_an_outage_breaks_no_rule(seed: int) -> None:
+    assert simulate(make_history(seed))[0] == ""
+
+
+def test_the_seeds_find_a_start_that_ignores_an_unreachable_target(monkeypatch) -> None:
+    monkeypatch.setattr(
+        "zlayer.data.backups.recovery_plans.RecoveryPlans._read_targets", lambda *_: asyncio.sleep(0, True)
+    )
+    assert simulate(make_history(UNREACHABLE_TARGET_SEED))[0].startswith("8: the database runs without")
+
+
+def test_the_seeds_find_an_unchecked_volume_that_counts_as_filled(monkeypatch) -> None:
+    has_files = MissingData._has_files
+
+    async def assume_files(*arguments: object) -> bool:
+        return await has_files(*arguments) is not False
+
+    monkeypatch.setattr(MissingData, "_has_files", assume_files)
+    assert simulate(make_history(SLOW_DISK_SEED))[0].startswith("8:")
+
+
+def test_the_seeds_find_a_failed_recovery_that_exits_with_0(monkeypatch) -> None:
+    monkeypatch.setattr(
+        "histories.terminal.restore_all", lambda client: restore_all_command.restore_all(client) or True
+    )
+    assert simulate(make_history(SLOW_DISK_SEED))[0].startswith("9:")
 
 
 def play(steps: Callable[[Story], Awaitable[None]], *, is_continuous: bool = False, app: tuple[str, ...] = ()) -> None:
