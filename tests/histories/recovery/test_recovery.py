@@ -99,6 +99,11 @@ def test_a_random_history_with_an_outage_breaks_no_rule(seed: int) -> None:
     assert simulate(make_history(seed))[0] == ""
 
 
+def test_a_database_that_was_renamed_while_the_targets_were_unreachable_is_recovered() -> None:
+    history = History(("add_target", "hurried_recovery"), True, 2, ("uploads",), seed=119)
+    assert simulate(history) == ("", list(history.steps))
+
+
 def test_the_seeds_find_a_start_that_ignores_an_unreachable_target(monkeypatch) -> None:
     monkeypatch.setattr(
         "zlayer.data.backups.recovery_plans.RecoveryPlans._read_targets", lambda *_: asyncio.sleep(0, True)

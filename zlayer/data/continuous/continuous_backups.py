@@ -139,7 +139,9 @@ class ContinuousBackups:
                     try:
                         await self.survey(key[0], key[1], known.target)
                     except ZlayerError as exc:
-                        errors += [exc] if known.spans or NO_REPOSITORY not in exc.why else []
+                        # The histories of a former name are in that name's repository
+                        has_uploaded = any(not span.service for span in known.spans)
+                        errors += [exc] if has_uploaded or NO_REPOSITORY not in exc.why else []
         return errors
 
     async def note_proof(self, deployment: str, service: str, covering: Covering, proof: Proof) -> None:
