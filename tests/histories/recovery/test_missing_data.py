@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from histories.recovery.apps import WHOLE_APP, read_files
+from histories.recovery.apps import WHOLE_APP, read_files, read_spec
 from histories.recovery.hurry import PAUSE_S
 from histories.recovery.machine import FILES, WRITERS
 from histories.recovery.site import Site
@@ -17,6 +17,7 @@ from histories.simulated_nodes import Folder
 from histories.simulated_server import DATA
 from zlayer.control.admission.missing_data import list_missing
 from zlayer.errors import ConflictError, LossNotConfirmedError
+from zlayer.model.deployment import Deployment
 from zlayer.model.records import ScaleRecord
 from zlayer.model.storage.data import DataRestoreRequest
 
@@ -168,3 +169,36 @@ def test_the_plan_has_a_source_for_each_volume_and_the_command_prints_it() -> No
         assert ("(3 of 3)" in printed, "warning" in printed, list_marked(site)) == (True, False, set())
 
     play(steps, app=WRITERS)
+
+
+def rename_volume(spec: Deployment, old: str, new: str) -> Deployment:
+    replace = msgspec.structs.replace
+    services = {
+        name: replace(service, volumes=tuple(replace(v, name=new) if v.name == old else v for v in service.volumes))
+        for name, service in spec.services.items()
+    }
+    return replace(spec, services=services)
+
+
+async def deploy(site: Site, spec: Deployment) -> None:
+    """Deploy as with `--yes`."""
+    await site.control.admission.admit(spec)
+    await asyncio.sleep(PAUSE_S)
+
+
+@pytest.mark.parametrize(("volume", "is_continuous"), [("media", False), ("data", False), ("data", True)])
+def test_a_volume_gets_its_newest_backup_although_later_ones_lack_it(volume: str, is_continuous: bool) -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        spec = read_spec(site)
+        await deploy(site, rename_volume(spec, volume, "other"))
+        for name in ("db",) if volume == "data" else WRITERS:
+            await site.control.run(f"start shop/{name} --yes")
+            await asyncio.sleep(CATCH_UP_S)
+            await site.control.run(f"backup create shop/{name}")
+        await asyncio.sleep(CATCH_UP_S)
+        await deploy(site, spec)
+        await restore_all(site)
+        assert (await read_rows(site), read_files(site)) == (story.saved, story.saved_files)
+
+    play(steps, is_continuous=is_continuous, app=WRITERS)

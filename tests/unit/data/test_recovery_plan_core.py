@@ -68,6 +68,11 @@ def test_a_volume_gets_the_newest_backup_also_of_a_service_that_was_removed() ->
     assert choose_source("shop", LostVolume(key=MEDIA), offers).origin == "backup b2 of shop/old"
 
 
+def test_a_backup_without_the_volume_does_not_hide_an_earlier_one() -> None:
+    offers = offers_of(backup_of("old", "media", 1.0), backup_of("app", "media", 2.0), backup_of("app", "other", 3.0))
+    assert choose_source("shop", LostVolume(key=MEDIA), offers).origin == "backup b2 of shop/app"
+
+
 def test_a_replica_that_the_backup_lacks_has_no_source() -> None:
     offers = offers_of(backup_of("queue", "jobs", 1.0, replica=1))
     sources = [choose_source("shop", LostVolume(key=("shop", "jobs", one)), offers).source for one in "12"]

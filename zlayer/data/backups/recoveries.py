@@ -7,12 +7,8 @@ from collections.abc import Sequence, Set
 import msgspec
 
 from zlayer.data.backups.branches_core import describe_branch
-from zlayer.data.backups.recovery_core import (
-    choose_recovery,
-    choose_restore,
-    find_earlier_data,
-    find_emptied_at,
-)
+from zlayer.data.backups.recovery_core import choose_restore, find_earlier_data, find_emptied_at
+from zlayer.data.backups.recovery_plan_core import choose_own_source
 from zlayer.data.backups.shared_volumes import SharedVolumes
 from zlayer.data.backups.target_listings import TargetListings
 from zlayer.data.continuous.moment_copies import MomentCopies
@@ -54,7 +50,7 @@ class Recoveries:
         if is_open and (lacks_data or find_emptied_at(holdings)):
             targets = await self._read_targets(deployment, service)
             holdings = self._backups.holdings(deployment, service).at_targets(targets)
-        source = (choose_recovery if lacks_data else choose_restore)(holdings) if is_open else None
+        source = (choose_own_source if lacks_data else choose_restore)(holdings) if is_open else None
         spared: Set[str] = set()
         if lacks_data and not (request.is_beside or request.replica):
             shared = SharedVolumes(self._backups, self._copies.restores, deployment, service, targets)

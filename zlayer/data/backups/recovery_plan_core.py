@@ -8,6 +8,7 @@ import msgspec
 from zlayer.data.backups.recovery_core import Holdings, Source, choose_recovery, rank_source
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart
+from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import folder_key, folder_name, saved_folders
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted, select_waiting
 from zlayer.model.storage.moments_core import format_utc
@@ -22,6 +23,7 @@ class Offer(NamedTuple):
     spec: Service
     source: Source
     rank: tuple[int, bool, float]
+    is_latest: bool = True  # False: the service has later backups, which lack the volume
 
     @property
     def is_database(self) -> bool:
@@ -148,18 +150,43 @@ def list_written(service: Service) -> Mapping[str, str]:
 
 def choose_offers(all_holdings: Iterable[Holdings]) -> Mapping[str, Offer]:
     """Return the backup for each volume, by `name_mount`: that of its database, else the newest one."""
-    offers = [
-        Offer(holdings.spec, source, rank_source(holdings, source))
-        for own in all_holdings
-        for holdings in (own, *_inherit_backups(own))
-        if holdings.spec is not None and (source := choose_recovery(holdings)) is not None
-    ]
-    return {
-        mount: offer
-        for offer in sorted(offers, key=lambda offer: (offer.is_database, offer.rank))
-        for mount, name in list_written(offer.spec).items()
-        if _contains(offer.source, name)
-    }
+    offers = [pair for own in all_holdings for one in (own, *_inherit_backups(own)) for pair in _list_offers(one)]
+    return dict(sorted(offers, key=lambda pair: (pair[1].is_database, pair[1].rank)))
+
+
+def choose_own_source(holdings: Holdings) -> Source | None:
+    """Return what a service that waits for its data takes of its own backups: the newest source that has its database's
+    volume, else any of its volumes. Later sources may be of other volumes, as after a rename that was taken back."""
+    if (spec := holdings.spec) is None:
+        return choose_recovery(holdings)
+    database = find_database(spec)
+    names = [database.volume] if database is not None and database.volume else list_written(spec).values()
+    return choose_recovery(_select_containing(holdings, names)) or choose_recovery(holdings)
+
+
+def _list_offers(holdings: Holdings) -> Iterator[tuple[str, Offer]]:
+    """Yield what these backups have for each volume of their service. A database's volumes get the same source."""
+    if (spec := holdings.spec) is None or (own := choose_own_source(holdings)) is None:
+        return
+    latest = choose_recovery(holdings)
+    main = Offer(spec, own, rank_source(holdings, own), is_latest=own == latest)
+    for mount, name in list_written(spec).items():
+        if _contains(own, name):
+            yield mount, main
+        elif not main.is_database and (earlier := choose_recovery(_select_containing(holdings, (name,)))) is not None:
+            offer = Offer(spec, earlier, rank_source(holdings, earlier), is_latest=False)
+            if not offer.is_database:
+                yield mount, offer
+
+
+def _select_containing(holdings: Holdings, names: Collection[str]) -> Holdings:
+    """Return the sources that have one of these volumes. A moment lists none, so it counts like the backups of its
+    generation."""
+    having = [backup for backup in holdings.backups if any(_contains(backup, name) for name in names)]
+    others = {backup.stamp.generation for backup in holdings.backups if backup.stamp is not None}
+    others -= {(backup.stamp or UNSTAMPED).generation for backup in having}
+    moments = (one for one in holdings.moments if one.span.stamp is None or one.span.stamp.generation not in others)
+    return holdings.only((*having, *moments))
 
 
 def _inherit_backups(holdings: Holdings) -> Iterator[Holdings]:

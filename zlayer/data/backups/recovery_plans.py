@@ -12,7 +12,7 @@ from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.storage.data import DataBackup, is_temporary
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, select_mounted
@@ -84,6 +84,8 @@ class RecoveryPlans:
             return ""
         name = deployed.spec.name
         option = f" --from {name}/{offer.maker}" if offer.is_inherited else ""
+        if not offer.is_latest and isinstance(offer.source, DataBackup):
+            option += f" --at {offer.source.id}"
         command = f"zlayer restore {name}/{offer.spec.name}{option}"
         return f"its data is in {describe_offer(name, offer)}. When the service runs, restore it: {command}"
 

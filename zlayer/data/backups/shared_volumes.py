@@ -1,4 +1,4 @@
-"""Before a recovery starts a service, fills its volumes whose best backup another service has made."""
+"""Before a recovery starts a service, fills its volumes whose best backup is not the service's latest one."""
 
 from collections.abc import Mapping, Sequence, Set
 
@@ -51,7 +51,7 @@ class SharedVolumes:
         spared = set()
         for mount in (mount for mount in self._mounts if mount not in own):
             offer = offers.get(mount)
-            is_own = offer is not None and offer.spec.name == self._spec.name and not offer.is_inherited
+            is_own = offer is not None and self._is_own(offer)
             if is_own and mount.startswith(SLASH):
                 continue  # the restore leaves the files of a bind mount alone, and reports that
             if not self._is_missing(mount):
@@ -92,6 +92,11 @@ class SharedVolumes:
             found=found,
             can_undo=False,
         )
+
+    def _is_own(self, offer: Offer) -> bool:
+        """Return whether the service's own restore takes this source."""
+        is_maker = offer.spec.name == self._spec.name and not offer.is_inherited
+        return is_maker and (offer.is_latest or offer.is_database)
 
     def _describe_data(self, spared: Set[str]) -> tuple[DataBackup, str]:
         """Return the oldest backup among those of the volumes, and `DataRestored.found`."""
