@@ -188,7 +188,11 @@ class Server:
             node=SimpleNamespace(id=SERVER),
         )
         sources = ProblemSources(
-            certificates=tuple, state_backup=str, data=data.schedule.summary, standbys=data.standbys.list
+            certificates=tuple,
+            state_backup=str,
+            data=data.schedule.summary,
+            standbys=data.standbys.list,
+            finders=[data.recovery_plans.find_unmounted] if data.recovery_plans else (),
         )
         self.problems = Problems(tables, cache, self.deployments, sources, clock)
         decisions = Decisions(self._store, tables, clock, CONFIG.rollout, CONFIG.store)

@@ -34,6 +34,7 @@ def build_problems(
         own_report=node.agent.stats.read_findings,
         finders=[
             *([data.listings.find_forks] if data.listings else ()),
+            *([data.recovery_plans.find_unmounted] if data.recovery_plans else ()),
             partial(_find_ending_access, tables, cache, node.clock),
             *([partial(find_image_problems, tables, cache, data.uploads, node.clock)] if data.uploads else ()),
         ],

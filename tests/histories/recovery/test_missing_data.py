@@ -1,6 +1,8 @@
 """No command starts a service without its data, unless it says so."""
 
 import asyncio
+import re
+import shlex
 
 import msgspec
 import pytest
@@ -9,7 +11,7 @@ from histories.recovery.apps import WHOLE_APP, read_files, read_spec
 from histories.recovery.hurry import PAUSE_S
 from histories.recovery.machine import FILES, WRITERS
 from histories.recovery.site import Site
-from histories.recovery.story import CATCH_UP_S, Story, read_rows, restore_all
+from histories.recovery.story import CATCH_UP_S, Story, read_rows, restore_all, until
 from histories.recovery.test_recovery import play
 from histories.routes import call_route
 from histories.rules import ViolationError
@@ -202,3 +204,42 @@ def test_a_volume_gets_its_newest_backup_although_later_ones_lack_it(volume: str
         assert (await read_rows(site), read_files(site)) == (story.saved, story.saved_files)
 
     play(steps, is_continuous=is_continuous, app=WRITERS)
+
+
+def list_unmounted(site: Site) -> dict[str, str]:
+    return {one.subject: one.command for one in site.control.problems.list().problems if one.kind == "missing-data"}
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_missing_data_that_no_service_mounts_is_reported_until_it_is_restored(is_removed: bool) -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        spec = read_spec(site)
+        assert not list_unmounted(site)
+        if is_removed:
+            await site.control.run("down shop")
+            await until(lambda: site.control.admission.find_record("shop") is None, "the removal")
+        else:
+            await deploy(site, rename_volume(spec, "data", "other"))
+            await site.control.run("start shop/db --yes")
+        assert len(list_unmounted(site)) == (4 if is_removed else 1), list_unmounted(site)
+        assert re.search(r"warning: volume shop/data lacks its data.*backup \w+ of shop/db", await restore_all(site))
+        await deploy(site, spec)
+        await restore_all(site)
+        assert (await read_rows(site), read_files(site), list_unmounted(site)) == (story.saved, story.saved_files, {})
+
+    play(steps, app=WHOLE_APP)
+
+
+def test_the_advice_gives_up_missing_data_that_no_service_mounts() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        await site.control.run("down shop")
+        await until(lambda: site.control.admission.find_record("shop") is None, "the removal")
+        assert len(advice := list_unmounted(site)) == 2
+        for command in advice.values():
+            name = shlex.split(command.partition("zlayer volume release ")[2])[0]
+            await site.control.data.volumes.release(name)
+        assert (list_unmounted(site), "warning" in await restore_all(site)) == ({}, False)
+
+    play(steps, app=("uploads",))

@@ -50,6 +50,7 @@ KINDS: Mapping[str, Kind] = {
     "record": Kind("the records of the {} can be read again"),
     "failover": Kind("", is_repeated=False, is_immediate=True),
     "stray-data": Kind(""),
+    "missing-data": Kind("", "backup_after_s", is_repeated=False),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(
         "{} has no data outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False

@@ -9,7 +9,7 @@ from zlayer.data.backups.recovery_core import Holdings, Source, choose_recovery,
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart
 from zlayer.model.storage.generations import UNSTAMPED
-from zlayer.model.storage.host_folders import folder_key, folder_name, saved_folders
+from zlayer.model.storage.host_folders import FOLDER_PREFIX, folder_key, folder_name, is_host_folder, saved_folders
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted, select_waiting
 from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.recovery_plans import PlannedVolume, RecoveryStep, order_services, refuse_silent
@@ -109,6 +109,22 @@ def describe_offer(deployment: str, offer: Offer) -> str:
     if isinstance(source := offer.source, DataBackup):
         return f"backup {source.id} of {deployment}/{source.service}"
     return f"the continuous backup of {deployment}/{offer.spec.name}, up to {format_utc(source.span.until)}"
+
+
+def locate_unmounted(volume: LostVolume, holdings: Holdings, services: Iterable[Service]) -> str:
+    """Return the backup or copy with the data of a volume that none of the deployed `services` mounts; empty: there is
+    none. `holdings` has the backups of the whole deployment."""
+    written = {name for service in services for name in list_written(service).values()}
+
+    def is_match(part: DataPart) -> bool:
+        if is_host_folder(volume.key):  # backups know only its path in the container, which the former file had
+            return part.name.startswith(f"{FOLDER_PREFIX}-") and part.name not in written
+        return part.name == volume.key[1] and part.volume[1:] in ((), volume.key[2:])
+
+    having = holdings.only(backup for backup in holdings.backups if any(map(is_match, _list_parts(backup))))
+    if isinstance(backup := choose_recovery(having), DataBackup):
+        return f"backup {backup.id} of {backup.deployment}/{backup.service}"
+    return choose_source(volume.key[0], volume, {}).origin
 
 
 def _plan_service(

@@ -1,24 +1,33 @@
 """Collects the facts for `recovery_plan_core`, and names what an operator gives up by a start or a release."""
 
-from collections.abc import Callable, Mapping, Sequence
+import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from zlayer.control.admission.missing_data import list_missing
+from zlayer.control.admission.missing_data import index_missing, list_missing
+from zlayer.control.problems.kinds_core import Problem
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.later_backups import LaterBackups
-from zlayer.data.backups.recovery_plan_core import LostVolume, Offer, choose_source, describe_offer, plan_recovery
+from zlayer.data.backups.recovery_plan_core import (
+    LostVolume,
+    Offer,
+    choose_source,
+    describe_offer,
+    locate_unmounted,
+    plan_recovery,
+)
 from zlayer.data.backups.restored_starts import read_offers
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import DataBackup, is_temporary
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.missing_data_core import RESTORE_ALL, select_mounted
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
-from zlayer.model.storage.volumes import VolumeKey, VolumeRecord
+from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Tables, WatchCache
 
 
@@ -49,7 +58,19 @@ class RecoveryPlans:
             if not spec.branch and not await self._read_targets(spec.name):
                 warnings.append(f"a target may have newer backups of {spec.name}: it cannot be read")
             steps += self._plan_steps(spec)
+        for name in sorted(filter(is_visible, index_missing(self._cache, self._tables))):
+            if not self._list_unmounted(name):
+                continue
+            if all(step.deployment.lower() != name for step in steps):
+                await self._missing.update(name)
+                await self._read_targets(name)
+            warnings += (f"{one.summary}: {one.cause}\n  try: {one.command}" for one in self._report_unmounted(name))
         return RecoveryPlan(steps=tuple(steps), warnings=tuple(warnings))
+
+    def find_unmounted(self) -> Iterator[Problem]:
+        """Yield a problem for each volume that no service waits for, although a backup or copy has its missing data."""
+        for name in sorted(index_missing(self._cache, self._tables)):
+            yield from self._report_unmounted(name)
 
     async def check_start(self, deployment: str, service: str, *, accepts_losses: bool) -> tuple[str, ...]:
         """Return a warning for each volume whose missing data a start of the service gives up. Unless
@@ -88,6 +109,33 @@ class RecoveryPlans:
             option += f" --at {offer.source.id}"
         command = f"zlayer restore {name}/{offer.spec.name}{option}"
         return f"its data is in {describe_offer(name, offer)}. When the service runs, restore it: {command}"
+
+    def _report_unmounted(self, deployment: str) -> Iterator[Problem]:
+        if not (keys := self._list_unmounted(deployment)):
+            return
+        stored = self._cache.snapshot(self._tables.data_backups).items()
+        backups = (one.value for key, one in stored if key[0] == deployment and not one.value.is_expired)
+        holdings = self._backups.holdings(deployment, "").only(backups)
+        for key in keys:
+            if origin := locate_unmounted(self._describe_volume(key), holdings, self._list_services(deployment)):
+                yield Problem(
+                    kind="missing-data",
+                    subject=volume_name(key),
+                    summary=f"{describe_mount(key)} lacks its data, and no service mounts it",
+                    cause=f"its data {'may be' if is_host_folder(key) else 'is'} in {origin}",
+                    command=f"deploy a file that mounts it, and then: {RESTORE_ALL}; to give that data up: "
+                    f"zlayer volume release {shlex.quote(volume_name(key))}",
+                    deployment=deployment,
+                )
+
+    def _list_unmounted(self, deployment: str) -> Sequence[VolumeKey]:
+        missing = list_missing(self._cache, self._tables, deployment)
+        mounted = {key for service in self._list_services(deployment) for key in select_mounted(service, missing)}
+        return sorted(missing.keys() - mounted)
+
+    def _list_services(self, deployment: str) -> Sequence[Service]:
+        deployed = self._cache.find(self._tables.deployments, deployment).value
+        return [] if deployed is None or deployed.deleting else list(deployed.spec.services.values())
 
     def _plan_steps(self, spec: Deployment) -> Sequence[RecoveryStep]:
         cache, tables = self._cache, self._tables

@@ -15,6 +15,7 @@ from zlayer.model.deployment import PerNodeScale, Service, Volume
 
 SLASH = ":"  # stands for a slash in a key; deployment files cannot use it in a volume's name
 FORMER_FILES = ".zlayer-former-"  # starts the name of the subfolder with the files that a restore has replaced
+FOLDER_PREFIX = "host"  # starts the name of a host folder in backups
 _KERNEL = ("/dev", "/proc", "/sys", "/var/run")
 _RUN = ("/run", "/var/run")
 
@@ -47,7 +48,8 @@ def saved_folders(service: Service) -> tuple[Volume, ...]:
 def folder_name(volume: Volume) -> str:
     """Return the name of a host folder in backups. It follows from the path in the container, which stays the same
     when the folder is moved."""
-    return "host" + re.sub(r"[^A-Za-z0-9_./]", lambda found: f"-{ord(found[0]):x}", volume.target).replace("/", "-")
+    escaped = re.sub(r"[^A-Za-z0-9_./]", lambda found: f"-{ord(found[0]):x}", volume.target)
+    return FOLDER_PREFIX + escaped.replace("/", "-")
 
 
 def folder_key(deployment: str, volume: Volume, replica: int) -> tuple[str, ...]:
