@@ -22,7 +22,7 @@ from zlayer.model.api import (
     ServiceDetails,
     Verdict,
 )
-from zlayer.model.verdict_core import judge_revision, judge_service
+from zlayer.model.verdict_core import is_held_job, judge_revision, judge_service
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
@@ -69,7 +69,7 @@ def wait_until_ready(
     """
     started_at = time.monotonic()
     with client.restarts.tolerate(timeout_s):
-        ready = wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=on_change)
+        ready = wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=on_change, is_deploy=True)
         left_s = None if timeout_s is None else started_at + timeout_s - time.monotonic()
         return wait_for_verdict(client, ready, timeout_s=left_s)
 
@@ -113,11 +113,13 @@ def wait_for_replicas(
     *,
     timeout_s: float | None = None,
     on_change: Callable[[DeploymentProgress], None] = lambda _: None,
+    is_deploy: bool = False,
 ) -> DeploymentProgress:
     """Return the deployment's state when all replicas of the revision are ready, or it has no replicas.
 
     Without `timeout_s`, waits until the node has decided that the revision failed. After a roll-back, also waits up to
-    `ROLL_BACK_S` until the earlier revision serves. Raises DeployFailedError, TimedOutError.
+    `ROLL_BACK_S` until the earlier revision serves. `is_deploy`: the caller has made the revision, so it fails at once
+    if its replicas may wait for a job that waits for missing data. Raises DeployFailedError, TimedOutError.
     """
     state: DeploymentProgress | None = None
     started_at, deadline = time.monotonic(), ReadinessDeadline(revision)
@@ -126,6 +128,9 @@ def wait_for_replicas(
         now = time.monotonic()
         if is_decided(state, revision):
             break
+        if is_deploy and state.deployment.revision == revision and any(map(is_held_job, state.services)):
+            verdict = verdict_of(state)
+            raise DeployFailedError(verdict.summary, why=verdict.cause, fix=verdict.fix)
         # With `timeout_s`, the caller may still free a port that is in use, but not for the whole of a long timeout
         if deadline.is_unserved(state, now, None if timeout_s is None else FREE_PORT_S):
             break

@@ -28,6 +28,11 @@ def judge_service(service: ServiceDetails) -> Verdict:
     return min(_find_objections(service), key=_rank, default=_GOOD)
 
 
+def is_held_job(service: ServiceDetails) -> bool:
+    """Return whether the run that a deploy has started waits until a service of the deployment has its data."""
+    return service.rtype == "job" and service.status == "stopped"
+
+
 def _rank(verdict: Verdict) -> tuple[int, bool]:
     return ("failed", "waiting", "good").index(verdict.state), not verdict.is_overdue
 

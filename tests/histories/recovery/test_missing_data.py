@@ -236,10 +236,46 @@ def test_the_advice_gives_up_missing_data_that_no_service_mounts() -> None:
         site = await lose_server(story)
         await site.control.run("down shop")
         await until(lambda: site.control.admission.find_record("shop") is None, "the removal")
-        assert len(advice := list_unmounted(site)) == 2
-        for command in advice.values():
+        assert len(list_unmounted(site)) == 2
+        for command in list_unmounted(site).values():
             name = shlex.split(command.partition("zlayer volume release ")[2])[0]
             await site.control.data.volumes.release(name)
         assert (list_unmounted(site), "warning" in await restore_all(site)) == ({}, False)
 
     play(steps, app=("uploads",))
+
+
+def change_job(spec: Deployment, value: str) -> Deployment:
+    """Return the deployment with a change of its job, which the deploy then runs."""
+    replace, job = msgspec.structs.replace, spec.services["report"]
+    changed = replace(job, env={"VERSION": value}, job=replace(job.job, on_deploy="run"))
+    return replace(spec, services={**spec.services, "report": changed})
+
+
+def test_a_deploy_does_not_wait_for_a_run_whose_volume_lacks_its_data() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        await deploy(site, change_job(read_spec(site), "2"))
+        details = site.control.deployments.get("shop")
+        assert (details.is_settled, details.status) == (True, "stopped")
+        assert details.verdict.fix.startswith("zlayer restore --all")
+        await restore_all(site)
+        assert (read_files(site), site.control.deployments.get("shop").status) == (story.saved_files, "ready")
+
+    play(steps, app=("report",))
+
+
+@pytest.mark.parametrize("volume", ["reports", "other"])
+def test_a_later_deploy_replaces_a_run_that_waits_for_data(volume: str) -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        await deploy(site, change_job(read_spec(site), "2"))
+        await deploy(site, change_job(rename_volume(read_spec(site), "reports", volume), "3"))
+        assert [one.value.state for one in await site.tables.runs.all()][1] == "cancelled"
+        if volume == "other":
+            await site.control.run("start shop/report --yes")
+        await restore_all(site)
+        await asyncio.sleep(PAUSE_S)
+        assert [one.value.state for one in await site.tables.runs.all()][1:] == ["cancelled", "succeeded"]
+
+    play(steps, app=("report",))

@@ -9,7 +9,7 @@ from zlayer.cli.app import deploy as command
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
 from zlayer.client.deploy import ReadinessDeadline, is_decided, is_rolling_back
 from zlayer.errors import DeployFailedError
-from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails, ServiceMetrics
+from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails, ServiceMetrics, Verdict
 
 
 def state_with(ready: int, *, old: int = 0) -> DeploymentProgress:
@@ -104,6 +104,18 @@ def test_the_replica_that_failed_is_named_after_the_roll_back_has_removed_it(mon
     with pytest.raises(DeployFailedError):
         command.wait_for_revision(None, "shop", 2, timeout_s=None)
     assert "shop/web/1: connection refused" in capsys.readouterr().err
+
+
+def test_a_deploy_does_not_wait_for_replicas_behind_a_job_that_waits_for_data(monkeypatch) -> None:
+    state, replace = state_with(0, old=3), msgspec.structs.replace
+    release = replace(state.services[0], name="release", rtype="job", status="stopped", instances=())
+    verdict = Verdict(state="failed", summary="db stays stopped", fix="zlayer restore --all")
+    held = DeploymentProgress(
+        deployment=replace(state.deployment, verdict=verdict), services=(release, *state.services)
+    )
+    monkeypatch.setattr("zlayer.client.deploy._states", lambda *_: [held])
+    with pytest.raises(DeployFailedError, match="zlayer restore --all"):
+        command.wait_for_replicas(None, "shop", 2, is_deploy=True)
 
 
 def test_a_deploy_waits_until_its_dns_records_are_checked(capsys: pytest.CaptureFixture[str]) -> None:

@@ -135,6 +135,7 @@ def follow_deploy(
                 name,
                 accepted.revision,
                 timeout_s=timeout_s,
+                is_deploy=True,
                 is_erased=True,
                 announce=announce,
                 watch_start=watch_start,
@@ -217,13 +218,14 @@ def wait_for_revision(
     revision: int,
     *,
     timeout_s: float | None,
+    is_deploy: bool = False,
     is_erased: bool = False,
     announce: Callable[[DeploymentProgress], Iterable[str]] = lambda _: (),
     watch_start: Callable[[Callable[[DeploymentProgress], None]], None] = lambda _: None,
 ) -> DeploymentProgress:
     """Wait until the replicas are ready, and show its progress and the logs of replicas that crash. `is_erased`: remove
     the table of the progress at the end. `announce`: returns further lines to print for a state. `watch_start`: see
-    `Report`.
+    `Report`. `is_deploy`: see `wait_for_replicas`.
 
     Raises DeployFailedError, TimedOutError, after printing the log of the replica that explains the failure.
     """
@@ -245,7 +247,7 @@ def wait_for_revision(
     try:
         with progress:
             watch_start(show)
-            return wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=show)
+            return wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=show, is_deploy=is_deploy)
     except (DeployFailedError, TimedOutError):
         replica = None if state is None else replica_to_check(state)
         if replica is not None:

@@ -23,7 +23,7 @@ from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import NODE_REMOVED, UNCONFIRMED, VolumeView
-from zlayer.model.verdict_core import judge_service
+from zlayer.model.verdict_core import is_held_job, judge_service
 
 TAKEOVER_S = 120.0  # time for a standby to take over
 CONFIRMED_S = 15.0  # time for the leader to notice that a node was confirmed
@@ -194,7 +194,7 @@ def _wait_until_ready(client: ApiClient, name: str, since: float) -> str:
         for progress in itertools.chain((state,), later):
             details = next((one for one in progress.services if one.name == service), None)
             problem = "it is not deployed any more" if details is None else _why_not_ready(details)
-            if not problem:
+            if not problem or (details is not None and is_held_job(details)):
                 break
             if progress is state:
                 click.echo(f"waiting for {name}: {printable(problem)}", err=True)

@@ -1,15 +1,16 @@
 """Returns the state of jobs and crons, in the words that services use. Pure.
 
 `pending`: the controller has not processed the newest deploy. `deploying`: the run that a deploy started has not ended.
-`failed`: that run failed, and no later run succeeded. Everything else is `ready`: runs that a schedule or an operator
-started do not change the state.
+`stopped`: that run has not started, and the deployment waits for its data. `failed`: that run failed, and no later run
+succeeded. Everything else is `ready`: runs that a schedule or an operator started do not change the state.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
 
 from zlayer.control.jobs.cron_core import schedule_problem
+from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentState
 from zlayer.model.deployment import Service
 from zlayer.model.jobs import JobRecord, Outcome, RunRecord, runs_on_deploy
@@ -19,9 +20,13 @@ _UNLIMITED_S = 10 * 365 * 86400.0
 
 
 def job_state(
-    record: DeploymentRecord, service: Service, job: JobRecord | None, runs: Sequence[RunRecord]
+    record: DeploymentRecord,
+    service: Service,
+    job: JobRecord | None,
+    runs: Sequence[RunRecord],
+    held: Collection[int] = (),
 ) -> tuple[DeploymentState, str]:
-    """Return the state of a job or cron, with the reason. `runs`: by number."""
+    """Return the state of a job or cron, with the reason. `runs`: by number. `held`: see `list_held`."""
     open_runs = [run for run in runs if not run.is_over]
     if record.deleting:
         return "deleting", f"{len(open_runs)} runs left" if open_runs else ""
@@ -31,6 +36,8 @@ def job_state(
         return "ready", problem  # `failed` would make each deploy fail
     last = runs[-1] if runs else None
     deploy_run = next((run for run in reversed(open_runs) if run.trigger == "deploy"), None)
+    if deploy_run is not None and deploy_run.run in held:
+        return "stopped", f"run {deploy_run.run} has not started"
     if deploy_run is not None:
         return "deploying", f"run {deploy_run.run} is {deploy_run.state}"
     if job.outcome == "failed" and runs_on_deploy(service):  # records of older releases have it for other jobs, too
@@ -38,6 +45,13 @@ def job_state(
     if last is None or is_obsolete(record, job, last):
         return "ready", ""
     return "ready", f"run {last.run} {last.state}: {last.message}" if last.state == "failed" else ""
+
+
+def list_held(runs: Sequence[RunRecord], views: Sequence[AllocationView]) -> Collection[int]:
+    """Return the numbers of the open runs that have no container on a node. While their deployment lacks data, they
+    may wait for a volume or a database until an operator acts, so no client waits for them."""
+    placed = {view.allocation.run for view in views if view.allocation.node is not None}
+    return {run.run for run in runs if not run.is_over and str(run.run) not in placed}
 
 
 def is_obsolete(record: DeploymentRecord, job: JobRecord | None, run: RunRecord) -> bool:
@@ -71,8 +85,8 @@ def _describe_failure(runs: Sequence[RunRecord]) -> str:
     return f"run {newest.run} {newest.state}: {newest.message}" if newest is not None else "its run failed"
 
 
-def max_wait_s(service: Service, runs: Sequence[RunRecord]) -> float:
-    """Return how long a deploy may wait for the run that it started; 0: it started none."""
-    if not any(run.trigger == "deploy" and not run.is_over for run in runs):
+def max_wait_s(service: Service, runs: Sequence[RunRecord], held: Collection[int] = ()) -> float:
+    """Return how long a deploy may wait for the run that it started; 0: it started none, or that one is held."""
+    if not any(run.trigger == "deploy" and not run.is_over and run.run not in held for run in runs):
         return 0.0
     return service.job.timeout_s or _UNLIMITED_S

@@ -13,10 +13,12 @@ from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.base.metrics import counter, histogram, remove_series_of_old_services
 from zlayer.config import Config
+from zlayer.control.admission.missing_data import list_missing
 from zlayer.control.jobs.deploy_trigger_core import trigger_of
 from zlayer.control.jobs.jobs_core import (
     RunStep,
     RunView,
+    check_held_run,
     check_other_runs,
     expired_runs,
     new_run,
@@ -229,6 +231,11 @@ class JobController:
             why_blocked=why_blocked or ("" if gate.is_open else gate.why),
             why_hopeless=gate.why if gate.state == "failed" else "",
         )
+        if job.spec is not None and not why_unwanted:
+            missing = list_missing(self._cache, self._tables, run.deployment)
+            run_view = msgspec.structs.replace(
+                run_view, why_unwanted=check_held_run(run_view, others, job.spec, missing)
+            )
         next_step = next_run_step(run_view, self._clock.now(), self._config.restart, self._config.jobs)
         if next_step.run is not None or next_step.create or next_step.retry or next_step.stop:
             await self._write_step(job, stored, run_view, next_step)

@@ -6,7 +6,7 @@ an attempt that may have started counts as used, however it ended, and another f
 An attempt that certainly never ran (its image or network was not available) is repeated without counting.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
 
@@ -16,6 +16,8 @@ from zlayer.model.allocation import Allocation, AllocationView, ExitRecord, RunC
 from zlayer.model.deployment import Service
 from zlayer.model.jobs import JobRecord, Outcome, RunRecord, RunState, Trigger
 from zlayer.model.node import NodeStats
+from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
+from zlayer.model.storage.volumes import VolumeKey
 
 _MAX_DOUBLINGS = 16
 _OUTCOMES: dict[RunState, Outcome] = {"succeeded": "succeeded", "failed": "failed", "cancelled": "failed"}
@@ -132,6 +134,21 @@ def check_other_runs(run: RunRecord, others: Sequence[RunRecord], spec: Service)
         if earlier is not None:
             return "", f"run {earlier.run} has not finished"
     return "", ""
+
+
+def check_held_run(
+    run_view: RunView, others: Sequence[RunRecord], present: Service, missing: Collection[VolumeKey]
+) -> str:
+    """Return why a run that gets no node, because a volume lacks its data, has to end; empty: it continues to wait.
+    Otherwise it would block later runs, possibly for ever. `present`: the job as it is deployed now."""
+    run, held_by = run_view.run, select_mounted(run_view.spec, missing)
+    if not held_by or any(view.allocation.node is not None for view in run_view.views):
+        return ""
+    later = next((other for other in others if other.run > run.run and other.trigger == "deploy"), None)
+    if later is not None and run.trigger == "deploy":
+        return f"run {later.run} replaces it"
+    dropped = sorted({*held_by} - {*select_mounted(present, missing)})
+    return f"it waited for the data of {describe_mount(dropped[0])}, which is no longer mounted" if dropped else ""
 
 
 # -- the state of a run ------------------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from typing import TypeAlias, TypeVar
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.jobs.job_status_core import list_held
 from zlayer.control.nodes.node_reports import read_reports
 from zlayer.control.rollout.deployment_core import list_newer_services
 from zlayer.control.scaling.load_core import Measurements, read_measurements
@@ -28,6 +29,7 @@ from zlayer.model.jobs import RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
 from zlayer.model.storage.data import is_temporary
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import Records, Tables, WatchCache, replica_views, revision_key, run_views, service_key, views_of
 
@@ -301,6 +303,7 @@ class Deployments:
             addresses=self._by_service(tables.vips).get(key, {}),
             jobs=self._by_service(tables.jobs).get(key, {}),
             runs=self._runs_by_service().get(key, {}),
+            held_runs=self._find_held_runs(key),
             views=self._replica_views().get(key, {}),
             stats=reports,
             troubled=reports.troubled,
@@ -313,6 +316,13 @@ class Deployments:
             note=self._find_note(record),
             expires_at=self._find_expiry(record),
         )
+
+    def _find_held_runs(self, key: str) -> Mapping[str, Collection[int]]:
+        runs = self._runs_by_service().get(key, {})
+        if not runs or not any(map(waits_for_data, self._by_service(self._tables.scale).get(key, {}).values())):
+            return {}
+        views = run_views(self._cache, self._tables)
+        return {name: list_held(own, views.get((key, name), ())) for name, own in runs.items()}
 
     def _find_note(self, record: DeploymentRecord) -> str:
         """Return the note of the current revision. A restart or roll-back has that of the revision that it repeats."""

@@ -6,7 +6,7 @@ A service is `pending` (no replica of this revision yet), `deploying` (a rollout
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
@@ -77,6 +77,7 @@ class ObservedDeployment(msgspec.Struct, frozen=True, kw_only=True):
     views: Mapping[str, Sequence[AllocationView]] = {}  # of replicas
     jobs: Mapping[str, JobRecord] = {}
     runs: Mapping[str, Sequence[RunRecord]] = {}  # by number
+    held_runs: Mapping[str, Collection[int]] = {}  # see `list_held`; empty unless a service waits for its data
     stats: tuple[NodeStats, ...] = ()
     troubled: Sequence[NodeStats] | None = None  # those of `stats` that do not serve every endpoint; None: may be all
     nodes: Mapping[NodeId, NodeRecord] = {}
@@ -144,7 +145,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         healthy_deadline_s=longest_start_s(record.spec.services)
         + max(
             (
-                job_status_core.max_wait_s(service, observed.runs.get(name, ()))
+                job_status_core.max_wait_s(service, observed.runs.get(name, ()), observed.held_runs.get(name, ()))
                 for name, service in record.spec.services.items()
             ),
             default=0.0,
@@ -178,7 +179,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     wanted = observed.scales[name].wanted if name in observed.scales else 0
     if has_runs(service):
         state, message = job_status_core.job_state(
-            record, service, observed.jobs.get(name), observed.runs.get(name, ())
+            record, service, observed.jobs.get(name), observed.runs.get(name, ()), observed.held_runs.get(name, ())
         )
     else:
         state, message = _service_state(observed, name, views, workload, wanted, config)
