@@ -279,3 +279,29 @@ def test_a_later_deploy_replaces_a_run_that_waits_for_data(volume: str) -> None:
         assert [one.value.state for one in await site.tables.runs.all()][1:] == ["cancelled", "succeeded"]
 
     play(steps, app=("report",))
+
+
+def test_why_names_the_recovery_for_a_cron_that_waits_with_its_deployment() -> None:
+    async def steps(story: Story) -> None:
+        site, replace = await lose_server(story), msgspec.structs.replace
+        spec = read_spec(site)
+        cron = replace(
+            spec.services["report"], name="tidy", rtype="cron", schedule="0 0 1 1 *", volumes=(), backup=None
+        )
+        await deploy(site, replace(spec, services={**spec.services, "tidy": cron}))
+        assert (await site.control.why.explain("shop/tidy")).fix == "zlayer restore --all"
+        await restore_all(site)
+        assert (await site.control.why.explain("shop/tidy")).state == "ok"
+
+    play(steps, app=("report",))
+
+
+def test_a_recovery_advises_no_restore_for_a_volume_that_no_backup_has() -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        await deploy(site, rename_volume(read_spec(site), "media", "other"))
+        printed = await restore_all(site)
+        assert "shop/app was not restored, because no backup has its volumes" in printed
+        assert "zlayer restore shop/app" not in printed
+
+    play(steps, app=WRITERS)

@@ -17,7 +17,7 @@ from zlayer.client.api_client import ApiClient, ApiError, deployment_path, servi
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
-from zlayer.model.storage.data import NOT_RUNNING_YET, PRESENT_FILES, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import NOT_RUNNING_YET, PRESENT_FILES, UNSAVED_VOLUMES, DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
@@ -175,6 +175,9 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
         advice = f"to replace them by a backup: zlayer restore {deployment}/{name}"
         click.echo(f"warning: {deployment}/{name} was not restored, because its volumes have files; {advice}", err=True)
         return PRESENT_FILES
+    if restored.found == UNSAVED_VOLUMES:
+        click.echo(f"warning: {deployment}/{name} was not restored, because no backup has its volumes", err=True)
+        return UNSAVED_VOLUMES
     print_later_releases(restored)
     print_emptied(restored)
     if restored.unchanged_folders:

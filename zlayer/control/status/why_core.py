@@ -28,7 +28,7 @@ from zlayer.model.ids import AllocationId
 from zlayer.model.jobs import has_runs
 from zlayer.model.problems import ProblemView
 from zlayer.model.records import DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord
-from zlayer.model.storage.missing_data_core import advise_restore, waits_for_data
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, advise_restore, waits_for_data
 from zlayer.model.why import WhyFact, WhyState, WhyView
 from zlayer.spec import Claim
 
@@ -94,6 +94,9 @@ def _explain_job(evidence: Evidence, service: str, name: str) -> WhyView:
         spec = observed.record.spec.services[service]
         if (scale := observed.scales.get(service)) is not None and waits_for_data(scale):
             facts.append(_no_replicas_fact(name, spec, scale, evidence.context.now))
+        elif spec.rtype == "cron" and (waiting := [one for one, own in observed.scales.items() if waits_for_data(own)]):
+            text = f"starts no scheduled runs until {min(waiting)} has its data"
+            facts.append(WhyFact(name="wanted", state="waits", text=text, cause=f"{name} {text}", fix=RESTORE_ALL))
         facts += job_facts(name, spec, observed.jobs.get(service), runs, evidence.context.now)
     view = _make_view(name, with_problems(facts, name, evidence.problems), f"{name} has no problem", None)
     return msgspec.structs.replace(view, log_of=f"{name}/{runs[-1].run}" if runs else "")

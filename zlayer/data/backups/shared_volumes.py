@@ -10,7 +10,7 @@ from zlayer.data.backups.recovery_plan_core import Offer, list_written, name_mou
 from zlayer.data.backups.restored_starts import read_offers
 from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.errors import ConflictError
-from zlayer.model.storage.data import PRESENT_FILES, DataBackup, DataRestored
+from zlayer.model.storage.data import PRESENT_FILES, UNSAVED_VOLUMES, DataBackup, DataRestored
 from zlayer.model.storage.host_folders import SLASH
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.volumes import has_replica
@@ -110,7 +110,7 @@ class SharedVolumes:
         if oldest is None:
             now = self._restores.parts.clock.now()
             none = DataBackup(id="", deployment=self._deployment, service=self._spec.name, method="files", made_at=now)
-            return none, PRESENT_FILES
+            return none, UNSAVED_VOLUMES if self._offers.keys().isdisjoint(self._mounts) else PRESENT_FILES
         if isinstance(oldest.source, DataBackup):
             return oldest.source, ""
         at = oldest.source.span.until

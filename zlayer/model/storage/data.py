@@ -36,6 +36,7 @@ NO_REPOSITORY = "Is there a repository at the following location?"  # a message 
 QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
 WITHOUT_DATA = "restored without the data of its volumes"  # why a service is stopped after a restore of the state
 PRESENT_FILES = "the files that its volumes had already"  # `DataRestored.found` of a recovery that changed nothing
+UNSAVED_VOLUMES = "its volumes as they were"  # the same, if no backup has these volumes
 NOT_RUNNING_YET = "but does not run yet"  # ends the error of a restore that is complete otherwise
 
 # scheme of an address → the variables that restic reads, and how to ask for them
