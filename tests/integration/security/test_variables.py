@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from rig.cli.team import IMAGE, Sender, Server
 from rig.control.fake_nodes import shop
 
+from zlayer.config import SpecLimits
 from zlayer.model.deployment import Deployment, FixedScale, ImageSpec, Job, Service
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.security.secrets import SecretRequest
+from zlayer.spec import parse
 from zlayer.spec.reference import built_image_name
 
 pytestmark = pytest.mark.root
@@ -127,7 +129,7 @@ def test_a_variable_has_one_source(laptop: Sender, server: Server) -> None:
     deploy(laptop, built("web", env=variables))
     env(laptop, "set", "OWN=second", "LATER=stored")
     assert (given(laptop, "OWN"), server.revision(laptop.name)) == ({"web": "second"}, 2)
-    assert f"zlayer secret rotate {shared}" in env(laptop, "set", "NEW=1", "SHARED=2", code=1)
+    assert f"for all deployments: zlayer secret rotate {shared}" in env(laptop, "set", "NEW=1", "SHARED=2", code=1)
     assert "services.web.env.PLAIN" in env(laptop, "set", "PLAIN=2", code=1)
     assert "services.web.env.PLAIN" in env(laptop, "rm", "PLAIN", code=1)
     assert given(laptop, "NEW") == {}
@@ -147,7 +149,11 @@ def test_each_environment_has_its_own_and_all_previews_share_theirs(laptop: Send
     deploy(laptop, built("web", env={"INHERITED": "1"}), previews=PreviewPolicy())
     laptop.write({"zlayer.yaml": f"deployment: {name}\nenvironments: {{staging: {{}}}}\n"})
     assert "has no environment stagin" in env(laptop, "set", "KEY=1", "--env", "stagin", code=1)
-    assert "staging inherits" in env(laptop, "set", "INHERITED=2", "--env", "staging", code=1)
+    advised = env(laptop, "set", "INHERITED=2", "--env", "staging", code=1).split("`")[1]
+    web = "{image: {name: 'a:1'}, env: {INHERITED: $S:live}}"
+    file = f"version: v1\ndeployment: shop\nservices: {{web: {web}}}\nenvironments: {{staging: {{{advised}}}}}"
+    specs = [parse(file.encode(), source="", limits=SpecLimits(), environment=one).require() for one in ("", "staging")]
+    assert [list(spec.services["web"].env) for spec in specs] == [["INHERITED"], []]
     env(laptop, "set", "KEY=live", "ONLY=production")
     assert "for the next deploy" in env(laptop, "set", "KEY=staging", "--env", "staging")
     deploy(laptop, name=f"{name}-staging", base=name, environment="staging")

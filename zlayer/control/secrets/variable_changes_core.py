@@ -12,7 +12,7 @@ from zlayer.control.secrets.variables_core import list_default_services
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.previews import PREVIEW
-from zlayer.model.security.secrets import SecretRecord, StoredVariable
+from zlayer.model.security.secrets import EVERYONE, SecretRecord, StoredVariable
 from zlayer.model.security.variables import VariableOwner
 from zlayer.model.storage.written_data import find_database
 
@@ -91,9 +91,8 @@ def choose_removal(state: VariableState, name: str) -> SecretChoice:
             warning=f"the file still gives {name} to {_name_all(givers)}" if givers else "",
         )
     if givers:
-        raise ConflictError(
-            f"{name} is in the file of {state.owner.grantee}", fix=f"delete {_describe_edit(name, givers)}"
-        )
+        fix = _describe_removal(state.owner, name, givers)
+        raise ConflictError(f"{name} is in the file of {state.owner.grantee}", fix=fix)
     raise NotFoundError(f"{state.owner.grantee} has no variable {name}", fix=f"zlayer env ls {state.owner.words}")
 
 
@@ -108,9 +107,9 @@ def _check_without_deployment(state: VariableState, name: str) -> None:
         )
     if givers := [service for service in state.production.services.values() if name in service.env]:
         raise ConflictError(
-            f"the file gives {name} to {_name_all(givers)}, and {owner.environment} inherits that line",
+            f"the file gives {name} to {_name_all(givers)}, and {owner.environment} inherits that line by default",
             why="a variable has one source",
-            fix=f"give it another value in environments.{owner.environment}, or in .env.{owner.environment}, and ship",
+            fix=f"{_describe_removal(owner, name, givers)}; then repeat this command",
         )
 
 
@@ -150,6 +149,7 @@ def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Servic
     """Return the secret by which the file gives the variable, if nothing else depends on that secret."""
     sources = {env_source(service.env[name]) for service in givers}
     kind, text = min(sources)
+    removal = _describe_removal(state.owner, name, givers)
     secret = state.secrets.get(text) if (kind, len(sources)) == ("secret", 1) else None
     if secret is None:
         others = sorted(set(_list_defaults(state)) - {service.name for service in givers})
@@ -157,25 +157,32 @@ def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Servic
         raise ConflictError(
             f"the file gives {name} to {_name_all(givers)}",
             why="a variable has one source",
-            fix=f"change {_describe_edit(name, givers)}. Or delete it there, ship, and repeat this{narrower}",
+            fix=f"change its value there; or {removal}, and then repeat this command{narrower}",
         )
-    is_generated = any(secret.name in spec.generated for spec in state.specs)
     if secret.may_use != (state.owner.grantee,):
-        why = "each preview has its own" if is_generated else "other deployments may use that secret, too"
+        users = ", ".join("all deployments" if user == EVERYONE else user for user in secret.may_use)
         raise ConflictError(
-            f"{name} is the secret {secret.name}",
-            why=why,
-            fix=f"to change that secret: zlayer secret rotate {secret.name}",
+            f"{name} is the secret {secret.name}, which is not only for {state.owner.grantee}",
+            why=f"it is granted to {users}",
+            fix=f"for a separate value, {removal}; then repeat this command. To change it for {users}: "
+            f"zlayer secret rotate {secret.name}",
         )
     further = [one for one in state.services if secret.name in one.secret_places and one not in givers]
     warning = f"{name} is the secret {secret.name}, which changes for {_name_all(further)}, too" if further else ""
     return SecretChoice(secret=secret.name, warning=warning)
 
 
-def _describe_edit(name: str, givers: Sequence[Service]) -> str:
+def _describe_removal(owner: VariableOwner, name: str, givers: Sequence[Service]) -> str:
+    """Return the edit after which the file no longer gives the variable. That of an environment leaves production's
+    line alone."""
+    names = sorted({service.name for service in givers})
+    if owner.environment:
+        services = ", ".join(f"{service}: {{env: {{{name}: null}}}}" for service in names)
+        ship = "--preview" if owner.environment == PREVIEW else f"--env {owner.environment}"
+        return f"write `services: {{{services}}}` below environments.{owner.environment}, and type zlayer ship {ship}"
     if givers[0].like_docker:
-        return f"{name} in the compose file or its .env, and type zlayer ship"
-    return f"services.{givers[0].name}.env.{name} in the deployment file, and ship or deploy it"
+        return f"delete {name} in the compose file or its env_file, and type zlayer ship"
+    return f"delete services.{names[0]}.env.{name} in the deployment file, and ship or deploy it"
 
 
 def _name_all(services: Sequence[Service]) -> str:
