@@ -136,7 +136,7 @@ install -m 644 {self.folder}/user.pub /etc/ssh/authorized_keys
         try:
             os.write(ours, f"{answer}\n".encode())
             done = subprocess.run(
-                self.space.enter(["env", "-C", str(folder), sys.executable, "-m", "zlayer", *words]),
+                self.space.enter(["/usr/bin/env", "-C", str(folder), sys.executable, "-m", "zlayer", *words]),
                 env=self._environment(),
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL if answer is None else theirs,
