@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -12,7 +12,7 @@ from zlayer.api.deps import NodeDeps, ServerDeps
 from zlayer.api.middleware import ApiMiddleware
 from zlayer.config import ApiLimits, SpecLimits
 from zlayer.data.databases.seeds import Copied
-from zlayer.errors import NotServedError
+from zlayer.errors import ImageError, NotServedError
 from zlayer.link import LogRequest, Nodes
 from zlayer.link.work import Work
 from zlayer.link.work_runner import WorkRunner
@@ -62,6 +62,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             moments=None,
             recoveries=None,
             recovery_plans=None,
+            parts=_NoParts(),
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():
@@ -248,3 +249,16 @@ def ApiDoors(  # noqa: N802 - it was a class
 def create_app(doors: ServerDeps, limits: ApiLimits, *, swagger: bool = True) -> ApiMiddleware:
     """Call `create_server_app`, whose first parameter has another name."""
     return create_server_app(doors, limits, swagger=swagger)
+
+
+class _NoParts:
+    """Stands for `DataParts`, its nodes and its images. Checks of containers' files then report that they have no
+    answer, and stop no deploy."""
+
+    def __init__(self) -> None:
+        self.nodes = self.images = self.own = self
+
+    async def _refuse(self, *_: object, **__: object) -> NoReturn:
+        raise ImageError("these dependencies reach neither the files of containers nor those of images")
+
+    ask = ensure = credential_of = _refuse
