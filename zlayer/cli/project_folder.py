@@ -105,7 +105,8 @@ def add_project_name(root: click.Context, name: str, command: click.Command, wor
     click.echo(f"using {target}, from {FILE}", err=True)
     if not isinstance(word, str) or kind == "variables":
         return [*words[:start], target, *arguments]
-    for index in (index for index, one in enumerate(arguments) if one == word):  # an option may have the same value
+    # An option's value can equal `word`, so `_parse` decides which occurrence is the positional argument.
+    for index in (index for index, one in enumerate(arguments) if one == word):
         changed = [*arguments[:index], target, *arguments[index + 1 :]]
         if (_parse(root, command, changed) or {}).get(first.name or "") == target:
             return [*words[:start], *changed]

@@ -70,7 +70,7 @@ def test_each_file_survives_or_ship_stops_and_its_advice_works(server: AppServer
         if not (refusal := app.ship()):
             break
         assert not re.search(r"(?m)^built |server\.(log|pid)|\.cache|/tmp", refusal)
-        app.add_record()  # after the check, and before the remedy
+        app.add_record()  # the volume must also keep a record that is written after `ship` has refused
         follow_advice(app.folder, refusal)
         assert app.ship() == ""
     else:

@@ -197,7 +197,8 @@ def _change(client: ApiClient, deployment: str, request: VariablesRequest) -> No
     for revision in result.revisions:
         try:
             state = _wait(client, revision)
-        except (DeployFailedError, TimedOutError) as exc:  # the other previews have a revision, too
+        except (DeployFailedError, TimedOutError) as exc:
+            # `--env preview` makes a revision in each preview, so wait for the rest before the command fails.
             failures.append(exc)
         else:
             took_s = time.monotonic() - started_at

@@ -96,7 +96,7 @@ class MissingWrites:
                 continue
             if scale.has_marks:
                 is_complete = not select_mounted(service, missing.keys() - keys)
-            else:  # nothing is known of its other volumes
+            else:  # without `has_marks`, any volume of the service can lack its data
                 is_complete = all(volume.name in {key[1] for key in keys} for volume in service.volumes)
             if is_complete:
                 replicas = scale.stopped or service.initial_replicas or 1

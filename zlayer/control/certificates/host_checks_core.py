@@ -28,7 +28,7 @@ Answer: TypeAlias = Literal["cluster", "other", "no-route"]
 class Reach(IntEnum):
     """How certain it is that the authority reaches the cluster by the host's name."""
 
-    ELSEWHERE = 0  # the host has no address, or one of another machine
+    ELSEWHERE = 0  # DNS returns no IP address for the host, or one that belongs to no node
     ADDRESSED = 1  # all addresses belong to nodes, but some do not answer; NAT can hide a node from itself
     ANSWERED = 2
 

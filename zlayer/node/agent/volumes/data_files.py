@@ -35,7 +35,7 @@ _REMOVED_MEANWHILE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 class _Folder(NamedTuple):
     path: str
-    image: ImageEntry | None  # None: the image has no such folder
+    image: ImageEntry | None  # the image's entry at `path`, or None if the container has created the folder
     rule: rules.FolderRule
     disposable: rules.PathPatterns
     group: str  # the folder that is reported for all files in this one; empty: not known yet
