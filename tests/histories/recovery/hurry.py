@@ -26,7 +26,7 @@ REMOVAL_S = 900.0
 # SERVICE is drawn. The last six are no commands; see `Hurry._do`
 STEPS = (
     *("scale SERVICE 1", "start SERVICE", "stop SERVICE", "restart SERVICE", "restart shop", "rollout undo shop"),
-    *("job run SERVICE", "backup create SERVICE", "restore SERVICE --undo", "restore --all"),
+    *("job run SERVICE", "backup create SERVICE", "restore SERVICE --undo", "volume release shop/data", RESTORE_ALL),
     *("follow status", "follow why SERVICE", "deploy", "down and deploy", "rename the database", "add a writer"),
 )
 # These ask the targets and the nodes, so they are drawn more often during an outage

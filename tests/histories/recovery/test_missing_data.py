@@ -111,12 +111,15 @@ def test_a_start_needs_a_confirmation_while_a_target_is_unreadable_and_none_with
     play(steps)
 
 
-def test_a_release_gives_the_data_up_and_names_the_backup() -> None:
+def test_a_release_names_the_backup_and_leaves_a_waiting_service_to_the_recovery() -> None:
     async def steps(story: Story) -> None:
         site = await lose_server(story)
-        (warning,) = (await site.control.run("volume release shop/data")).warnings
-        assert warning.endswith("restore it: zlayer restore shop/db")
-        assert await read_rows(site) == set()
+        backup, wait = (await site.control.run("volume release shop/data")).warnings
+        assert backup.endswith("restore it: zlayer restore shop/db")
+        assert wait.startswith("shop/db stays stopped: zlayer restore --all")
+        await asyncio.sleep(PAUSE_S)
+        await restore_all(site)
+        assert await read_rows(site) == story.saved
 
     play(steps)
 

@@ -185,7 +185,9 @@ async def release_volume(data: JSONBody[VolumeRelease], deps: Deps, request: Cal
     log_write(request, "release-volume", "", volume=released.name)
     plans = deps.data.recovery_plans
     backup = plans.name_backup(tuple(released.name.split("/"))) if plans is not None else ""
-    return msgspec.structs.replace(released, warnings=(f"volume {released.name}: {backup}",) if backup else ())
+    if not backup:
+        return released
+    return msgspec.structs.replace(released, warnings=(f"volume {released.name}: {backup}", *released.warnings))
 
 
 def volume_key(deployment: str, volume: str, replica: int, *, may_be_of_image: bool = False) -> VolumeKey:

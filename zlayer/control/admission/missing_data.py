@@ -81,6 +81,13 @@ class MissingWrites:
         else:
             self.writes.append(volumes.op_put(key, msgspec.structs.replace(stored.value, missing=None)))
 
+    def list_waiting(self, key: VolumeKey) -> list[str]:
+        """Return DEPLOYMENT/SERVICE of the services that mount a volume, and are stopped until they have their data."""
+        if self._spec is None:
+            return []
+        users = (service for service in self._spec.services.values() if select_mounted(service, [key]))
+        return [f"{self._spec.name}/{user.name}" for user in users if waits_for_data(self._read_scale(user))]
+
     def stop_users(self, keys: Collection[VolumeKey]) -> None:
         """Let the services of these marked volumes wait."""
         for service in select_waiting(self._spec, keys) if self._spec is not None else ():

@@ -20,6 +20,7 @@ from zlayer.model.records import Decision, decided
 from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.generations import GenerationReason
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.missing_data_core import advise_restore
 from zlayer.model.storage.volumes import (
     DATA_MISSING,
     LASTING,
@@ -325,8 +326,8 @@ class Volumes(VolumeViews):
         """Unbind a volume from its node: the next replica that uses it may go to any node.
 
         The data stays where it is: on another node, the replica starts with an empty volume. Missing data is given up,
-        and the services that waited for it start. Raises NotFoundError, and ConflictError while a replica uses the
-        volume, or if a lost volume has a copy.
+        unless a service waits for it: that service stays stopped until a restore or `start`. Raises NotFoundError, and
+        ConflictError while a replica uses the volume, or if a lost volume has a copy.
         """
         parts = name.strip("/").split("/")
         key: VolumeKey = (parts[0].lower(), *parts[1:])
@@ -342,8 +343,10 @@ class Volumes(VolumeViews):
                 raise ConflictError(f"volume {name} {record.value.busy}", fix="wait until this has finished")
             is_lost = view.problem not in ("", DATA_MISSING)
             given_up = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
-            if record.value.missing is not None:
-                given_up.start_users([key])
+            waiting = given_up.list_waiting(key) if record.value.missing is not None else []
+            warnings = tuple(f"{service} stays stopped: {advise_restore(service)}" for service in waiting)
+            if record.value.node is None and waiting:
+                return msgspec.structs.replace(view, warnings=warnings)
             if record.value.node is None:
                 given_up.unmark(key)
                 if await given_up.commit():
@@ -376,7 +379,12 @@ class Volumes(VolumeViews):
                 )
             now = self._clock.now()
             released = VolumeRecord(
-                node=None, at=now, replaced_at=now, released_at=now, generation=record.value.generation
+                node=None,
+                at=now,
+                replaced_at=now,
+                released_at=now,
+                generation=record.value.generation,
+                missing=record.value.missing if waiting else None,
             )
             event = Decision(
                 at=now,
@@ -392,9 +400,8 @@ class Volumes(VolumeViews):
             for former in [] if is_host_folder(key) else [left, *self._formers_of(key)]:
                 only = msgspec.structs.replace(former, is_only_copy=True)
                 writes.append(self._tables.volume_formers.op_put(only.key, only))
-            guards = (self._tables.volumes.compare(record), *given_up.guards)
-            if await self._cache.write(self._tables, guards, [*writes, *given_up.writes]):
-                return VolumeView(name=view.name, node="")
+            if await self._cache.write(self._tables, (self._tables.volumes.compare(record),), writes):
+                return VolumeView(name=view.name, node="", warnings=warnings)
         raise _conflict_error(name)
 
     async def bind_used(self) -> None:
