@@ -157,7 +157,9 @@ def build_node(
         unreached_nodes=mesh.unreached,
     )
     agent.stats.is_arriving = lambda: mesh.is_arriving
-    history = HistoryRecorder(paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average)
+    history = HistoryRecorder(
+        paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average, agent.take_oom_kills
+    )
     dataplane.watcher.subscribe(lambda event: _handle_event(event, agent, dataplane, note_missing, wake_replica))
     traces = None
     if has_traces(config.traces):

@@ -12,7 +12,7 @@ class HistoryPoint(msgspec.Struct, frozen=True, kw_only=True):
 
     at: float  # the period's start
     requests: int = 0
-    errors: int = 0  # responses with status 5xx
+    errors: int = 0  # responses with status 5xx, except the page of `zlayer maintenance on`
     rate: float | None = None  # requests per second
     error_rate: float | None = None
     p50_us: int | None = None  # the median latency
@@ -39,6 +39,11 @@ class PathHistory(PathFigures, frozen=True, kw_only=True):
     path: str  # such as `GET /products/*`, `(not found)` or `(other)`
     failed_revisions: tuple[int, ...] = ()  # the revisions of the replicas that caused the errors
     day_before: PathFigures | None = None  # the same range, 24 hours earlier
+    denied: int = 0  # responses with status 401 or 403
+    limited: int = 0  # responses with status 429
+    # By revision: the time of the first error, for the revisions with whose first requests the errors began
+    first_errors: dict[int, float] = {}
+    broken_by: tuple[int, ...] = ()  # those of `first_errors` whose first error no outage explains
 
 
 class ServiceUsage(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,6 +59,7 @@ class ServiceUsage(msgspec.Struct, frozen=True, kw_only=True):
     cpu_pressure: int = 0
     memory_pressure: int = 0
     io_pressure: int = 0
+    oom_kills: int = 0  # how often the kernel killed a container for lack of memory
 
 
 class HistoryMark(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,6 +71,18 @@ class HistoryMark(msgspec.Struct, frozen=True, kw_only=True):
     until: float | None = None  # null for a deploy
     number: int = 0  # of the revision or run
     note: str = ""  # of a revision, such as its commit
+
+
+class Outage(msgspec.Struct, frozen=True, kw_only=True):
+    """A problem that kept a service from working for a time, or a failover."""
+
+    kind: str  # of the problem
+    subject: str  # DEPLOYMENT/SERVICE, or the name of a node
+    summary: str
+    cause: str = ""
+    services: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of the services that it affected
+    at: float
+    until: float | None = None  # null: it continues
 
 
 class HistoryView(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,4 +101,5 @@ class HistoryView(msgspec.Struct, frozen=True, kw_only=True):
     paths: tuple[PathHistory, ...] = ()  # by errors, then by total time
     usage: tuple[ServiceUsage, ...] = ()  # by CPU
     marks: tuple[HistoryMark, ...] = ()  # also the earlier deploys of the revisions that ran in the range
+    outages: tuple[Outage, ...] = ()  # also of needed services and of nodes; the last week's only
     missing: dict[str, str] = {}  # nodes whose share is not included, with the reason

@@ -14,6 +14,7 @@ from zlayer.model.deployment import Service
 RunState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled"]
 Trigger: TypeAlias = Literal["deploy", "operator", "schedule"]
 Outcome: TypeAlias = Literal["none", "waiting", "succeeded", "failed"]
+OVERRUNS = 3  # so many of a cron's recent runs must have caused a skip before that is a problem
 
 
 class JobRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,6 +29,8 @@ class JobRecord(msgspec.Struct, frozen=True, kw_only=True):
     scheduled_at: float = 0.0  # Unix seconds: the last time of the schedule that was processed
     is_due: bool = False  # the run of the last deploy failed, and the same file was deployed again
     schedule_since: float = 0.0  # when the schedule was written or enabled; 0: before 0.4.0
+    missed_at: float = 0.0  # the first scheduled time without a run since the last success; 0: none
+    overruns: tuple[int, ...] = ()  # the last runs that were still active at a later scheduled time, which was skipped
 
 
 class RunRecord(msgspec.Struct, frozen=True, kw_only=True):

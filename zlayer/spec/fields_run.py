@@ -546,7 +546,11 @@ JOB = Table(
         Field("retries", Integer(0, 1000), "How many times a failed run is repeated."),
         Field("timeout", duration(), "How long one run may take.", "timeout_s", default_text="none"),
         Field("parallelism", Integer(1, _MAX_REPLICAS), "The number of containers of one run."),
-        Field("keep", Integer(0, 10_000), "The number of ended runs that are kept."),
+        Field(
+            "keep",
+            Integer(0, 10_000),
+            "The number of ended runs that are kept. Unless it is 0, the last failed run is kept for a week, too.",
+        ),
         Field(
             "on_deploy",
             Choice("run", "register"),

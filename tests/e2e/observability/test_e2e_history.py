@@ -9,7 +9,7 @@ from rig.node.history import history_of, shop, shop_service, visit
 from rig.observability.problem_watch import HOOK_PORT, QUICK, list_of
 from rig.observability.receivers import WebReceiver
 from rig.small_machine import use_small_disk
-from rig.specs import deployment, service
+from rig.specs import deployment, endpoint, service
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
@@ -94,6 +94,53 @@ def test_a_search_covers_replaced_replicas_and_runs_and_continues_with_new_lines
         assert shared.zlayer(*words.split(), check=False).returncode == 2
     for query in ("since_s=nan", "since_s=inf", "until_s=nan", "until_s=4000"):
         assert shared.api("GET", f"/api/v1/deployments/shop/history?{query}").status == 400
+
+
+def test_the_history_has_outages_kills_and_refusals_but_no_errors_of_maintenance(instance: Instance) -> None:
+    node = instance
+    node.preparation = QUICK
+    node.start()
+    leak = "trap exit TERM; while [ ! -e /data/full ]; do sleep 0.1; done; python3 -c 'b\"x\" * 2**28'"
+    database = service(
+        command={"entrypoint": ["sh", "-c", leak]},
+        endpoints=[],
+        health={},
+        volumes=[{"name": "data", "target": "/data"}],
+        resources={"memory": "32Mi"},
+    )
+    web = shop_service(depends=[{"service": "db"}], endpoints=endpoint(limits={"rate": "20/m"}))
+    node.deploy(deployment("shop", web=web, db=database))
+    node.zlayer("maintenance", "on", "shop/web")
+    node.wait(lambda: visit(node, ["/cart"]) == {503: 1}, "the maintenance page")
+    assert visit(node, ["/cart"] * 3) == {503: 3}
+    node.zlayer("maintenance", "off", "shop/web")
+    node.wait(lambda: visit(node, ["/cart"]) == {200: 1}, "the end of the maintenance")
+
+    (full := node.data / "volumes/shop/data/full").touch()
+    node.wait(lambda: "service/shop/db" in list_of(node), "the outage")
+    assert visit(node, ["/never"] * 3) == {500: 3}
+    limited = visit(node, ["/login"] * 30)[429]
+    node.wait(lambda: node.replicas("shop/db")[0]["restarts"] >= 3, "three kills")
+    full.unlink()
+    node.wait(lambda: "service/shop/db" not in list_of(node), "the end of the outage")
+
+    page = node.zlayer("why", "shop/web", "--since", "1m").stdout
+    head, outages, table, _ = page.split("\n\n")
+    assert "3 with a status 5xx" in head
+    assert outages.startswith("meanwhile: shop/db was down from"), page
+    assert re.search(r"meanwhile: shop/db was killed [3-9] times for lack of memory", outages), page
+    assert "revision" not in table
+    assert re.search(rf"GET /login +30 +0 .* 0 +{limited}\n", f"{table}\n"), page
+
+
+def test_a_deploy_names_a_worker_that_it_had_to_kill(shared: Instance) -> None:
+    def deploy(script: str) -> str:
+        fields = {"command": {"entrypoint": ["sh", "-c", script]}, "endpoints": [], "health": {}}
+        return shared.deploy(deployment("shop", worker=service(**fields, stop={"grace": "1s"}))).stderr
+
+    deploy("trap '' TERM; sleep 600")
+    assert "services.worker: the worker was killed 1 s after" in deploy("trap exit TERM; sleep 600 & wait")
+    assert "killed" not in deploy("trap exit TERM; sleep 601 & wait")
 
 
 @pytest.mark.long

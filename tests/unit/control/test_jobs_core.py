@@ -203,6 +203,12 @@ def test_a_run_that_exceeds_its_timeout_is_stopped_and_fails() -> None:
     assert (world.run.state, world.run.message) == ("failed", "it did not finish within 60 s (job.timeout)")
 
 
+def test_the_newest_failed_run_is_kept_for_a_week() -> None:
+    runs = [a_run(number, state="failed" if number < 3 else "succeeded", ended_at=100.0) for number in range(1, 6)]
+    assert [one.run for one in expired_runs(runs, 2, 200.0, LIMITS)] == [3, 1]
+    assert [one.run for one in expired_runs(runs, 2, 8 * 86400.0, LIMITS)] == [3, 2, 1]
+
+
 def test_the_newest_runs_are_kept() -> None:
     runs = [a_run(number, state="succeeded", ended_at=100.0) for number in range(1, 6)]
     runs.append(a_run(6, state="running"))

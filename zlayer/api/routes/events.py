@@ -88,9 +88,11 @@ async def get_deployment_history(
     """Read requests, paths, CPU and memory of a deployment, or of one `service`, from all nodes.
 
     `since_s` and `until_s` are ages in seconds, up to 30 days. `usage` lists all services of the deployment, and those
-    of other deployments unless the caller is limited to some.
+    of other deployments unless the caller is limited to some. `outages` includes those of needed services and of nodes.
     """
-    return await read_deployment_history(name, service, since_s, until_s, deps, has_all_usage=not limits_of(request))
+    return await read_deployment_history(
+        name, service, since_s, until_s, deps, has_all_usage=not limits_of(request), is_visible=visible_to(request)
+    )
 
 
 @get("/api/v1/history", tags=["Nodes"], responses=problems(400, 404), opt={"role": "reader"})

@@ -1,9 +1,7 @@
 """The route that lists what is wrong in the cluster."""
 
-from collections.abc import Callable, Iterable
 from typing import Annotated
 
-import msgspec
 from litestar import get
 from litestar.params import QueryParameter
 
@@ -11,8 +9,9 @@ from zlayer.api.auth.authorization import visible_to
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
 from zlayer.api.routes.events import Caller
+from zlayer.api.visible_problems import select_visible
 from zlayer.errors import NotServedError
-from zlayer.model.problems import ProblemList, ProblemView
+from zlayer.model.problems import ProblemList
 
 
 @get("/api/v1/problems", tags=["Events"], responses=problems(400), opt={"role": "reader", "scope": "own"})
@@ -26,23 +25,4 @@ async def list_problems(
     """
     if deps.problems is None:
         raise NotServedError("this program does not list problems", why="it was written for an earlier release")
-    listed, is_visible = deps.problems.list(since), visible_to(request)
-    if is_visible(""):
-        return listed
-    return ProblemList(
-        problems=_select(listed.problems, is_visible),
-        solved=_select(listed.solved, is_visible),
-        changes=_select(listed.changes, is_visible),
-    )
-
-
-def _select(views: Iterable[ProblemView], is_visible: Callable[[str], bool]) -> tuple[ProblemView, ...]:
-    """Return the problems that affect a limited caller. The cause of a node's problem may name other deployments."""
-    selected = []
-    for view in views:
-        services = tuple(name for name in view.services if is_visible(name.partition("/")[0]))
-        if view.deployment and is_visible(view.deployment):
-            selected.append(msgspec.structs.replace(view, services=services))
-        elif services:
-            selected.append(msgspec.structs.replace(view, services=services, cause="", command="", deployment=""))
-    return tuple(selected)
+    return select_visible(deps.problems.list(since), visible_to(request))

@@ -3,15 +3,18 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
+from zlayer.api.visible_problems import select_visible
+from zlayer.control.problems.outages_core import find_breaking_revisions, select_outages
 from zlayer.errors import HostError, InvalidError, NotFoundError, NotServedError, UnreachableError
 from zlayer.link.work import ReadHistory
 from zlayer.model.history import HistoryMark, HistoryView
 from zlayer.model.node import NodeRecord
+from zlayer.model.problems import ProblemList
 from zlayer.node.history import HistoryQuery, NodeHistory, add_answers, plan_query
 
 ANSWER_S = 10.0
@@ -19,9 +22,17 @@ MAX_MARKS = 200  # runs and backups
 
 
 async def read_deployment_history(
-    name: str, service: str, since_s: float, until_s: float, deps: ServerDeps, *, has_all_usage: bool
+    name: str,
+    service: str,
+    since_s: float,
+    until_s: float,
+    deps: ServerDeps,
+    *,
+    has_all_usage: bool,
+    is_visible: Callable[[str], bool],
 ) -> HistoryView:
-    """Return the history between two ages. Raises NotFoundError, InvalidError."""
+    """Return the history between two ages. `is_visible`: whether the caller may see a deployment. Raises
+    NotFoundError, InvalidError."""
     record = deps.deployments.record(name)
     if service:
         deps.deployments.service(name, service)
@@ -33,11 +44,17 @@ async def read_deployment_history(
         has_all_usage=has_all_usage,
     )
     view, answers = await _ask_nodes(query, deps)
-    tasks = (
-        mark for mark in _runs_and_backups(name, deps) if mark.at <= view.until and (mark.until or 0) >= view.since
-    )
+    since, until = view.paths_since, view.paths_until  # includes the range of the other values
+    tasks = (mark for mark in _runs_and_backups(name, deps) if mark.at <= until and (mark.until or 0) >= since)
     marks = (*_deploys(name, view, answers, deps), *sorted(tasks, key=lambda mark: mark.at)[-MAX_MARKS:])
-    return msgspec.structs.replace(view, marks=marks)
+    problems = select_visible(deps.problems.list(0.0), is_visible) if deps.problems is not None else ProblemList()
+    known = (*problems.solved, *problems.problems)
+    past = select_outages(known, record.spec, "", 0.0, until)  # a path's first error may precede the range
+    paths = tuple(
+        msgspec.structs.replace(path, broken_by=find_breaking_revisions(path, record.spec, past)) for path in view.paths
+    )
+    outages = select_outages(known, record.spec, service, since, until)
+    return msgspec.structs.replace(view, marks=marks, paths=paths, outages=outages)
 
 
 async def read_cluster_history(node: str, since_s: float, until_s: float, deps: ServerDeps) -> HistoryView:
@@ -84,7 +101,7 @@ def _deploys(name: str, view: HistoryView, answers: Sequence[NodeHistory], deps:
     starts = {revision: (float(at), note) for at, revision, note in sorted(rows, reverse=True)}
     ran = {*starts, *(revision for path in view.paths for revision in path.failed_revisions)}
     for stored in deps.deployments.history(name):
-        if stored.revision in ran or view.since <= stored.created_at <= view.until:
+        if stored.revision in ran or view.paths_since <= stored.created_at <= view.paths_until:
             starts[stored.revision] = (stored.created_at, stored.note)
     subject = deps.deployments.record(name).spec.name
     for revision, (at, note) in sorted(starts.items()):

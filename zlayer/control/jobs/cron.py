@@ -15,7 +15,7 @@ from zlayer.control.jobs.cron_core import ScheduleCheck, check_schedule, schedul
 from zlayer.control.jobs.jobs import run_operations
 from zlayer.control.jobs.jobs_core import new_run
 from zlayer.model.deployment import Service
-from zlayer.model.jobs import JobRecord, RunRecord
+from zlayer.model.jobs import OVERRUNS, JobRecord, RunRecord
 from zlayer.model.records import Decision, DeploymentRecord
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.store import Compare, Operation, Record, Tables, WatchCache, service_key
@@ -75,10 +75,11 @@ class CronController:
         deployment, revision = record.value.spec.name, record.value.revision
         updated = msgspec.structs.replace(job.value, scheduled_at=check.scheduled_at)
         if not job.value.scheduled_at:
-            updated = msgspec.structs.replace(updated, schedule_since=check.scheduled_at)
+            updated = msgspec.structs.replace(updated, schedule_since=check.scheduled_at, overruns=())
         guards: list[Compare] = [tables.deployments.compare(record), tables.jobs.compare(job)]
         writes: list[Operation] = []
-        why = self._why_refused(deployment, service)
+        open_runs = self._list_open_runs(deployment, service)
+        why = why_run_refused(open_runs, service, self._config.jobs.open_runs)
         if check.due_at is not None and not why:
             updated, run = new_run(
                 updated, deployment, service.name, revision, "schedule", now, scheduled_at=check.due_at
@@ -89,6 +90,11 @@ class CronController:
             guards += more_guards
         elif check.due_at is not None or check.missed_at is not None:
             at = check.due_at or check.missed_at or 0.0
+            if check.due_at is None:
+                updated = msgspec.structs.replace(updated, missed_at=updated.missed_at or at)
+            else:
+                overruns = sorted({*updated.overruns, open_runs[0].run})
+                updated = msgspec.structs.replace(updated, overruns=tuple(overruns[-OVERRUNS:]))
             why = why or "zlayer was not running then, or the clock was set forward (catch_up: none)"
             event = Decision(
                 at=now,
@@ -102,15 +108,13 @@ class CronController:
             writes = [tables.op_put_decision(event)]
         await self._cache.write(tables, guards, [tables.jobs.op_put(job.key, updated), *writes])
 
-    def _why_refused(self, deployment: str, service: Service) -> str:
-        """Return why no further run may start now; empty: one may."""
+    def _list_open_runs(self, deployment: str, service: Service) -> list[RunRecord]:
         job = service_key(deployment, service.name)
-        open_runs = [
+        return [
             run.value
             for key, run in self._cache.snapshot(self._tables.runs).items()
             if key[:2] == job and not run.value.is_over
         ]
-        return why_run_refused(open_runs, service, self._config.jobs.open_runs)
 
 
 def why_run_refused(open_runs: list[RunRecord], service: Service, limit: int) -> str:

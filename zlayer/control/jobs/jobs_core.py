@@ -20,6 +20,7 @@ from zlayer.model.storage.missing_data_core import describe_mount, select_mounte
 from zlayer.model.storage.volumes import VolumeKey
 
 _MAX_DOUBLINGS = 16
+KEEP_FAILED_S = 7 * 86400.0
 _OUTCOMES: dict[RunState, Outcome] = {"succeeded": "succeeded", "failed": "failed", "cancelled": "failed"}
 
 
@@ -77,8 +78,11 @@ def new_run(
 def with_result(job: JobRecord, run: RunRecord, runs: Sequence[RunRecord] = ()) -> JobRecord:
     """Return the job's record after the end of `run`. `runs`: all runs of the job.
 
-    A failure counts only for the newest run that a deploy started. The success of any run clears a failure.
+    A failure counts only for the newest run that a deploy started. The success of any run clears a failure, and
+    one with the job's own command makes up for missed runs.
     """
+    if run.state == "succeeded" and run.command is None:
+        job = msgspec.structs.replace(job, missed_at=0.0)
     has_successor = any(other.run > run.run and other.trigger == "deploy" for other in runs)
     if job.outcome == "succeeded" or (run.state != "succeeded" and (run.trigger != "deploy" or has_successor)):
         return job
@@ -114,9 +118,13 @@ def next_run_step(run_view: RunView, now: float, restart: RestartLimits, limits:
 
 def expired_runs(runs: Sequence[RunRecord], keep: int, now: float, limits: JobLimits) -> list[RunRecord]:
     """Return the ended runs that are no longer kept. The newest one stays for a while in any case, since a client may
-    wait for its result."""
+    wait for its result. The newest failed one stays for a week unless `keep` is 0, so that its logs can be read."""
     ended = sorted((run for run in runs if run.is_over), key=lambda run: run.run, reverse=True)
-    return [run for run in ended[keep:] if now >= (run.ended_at or 0.0) + limits.linger_s or run is not ended[0]]
+    failed = next((run for run in ended if run.state == "failed" and run.command is None), None)
+    surplus = ended[keep:]
+    if keep and failed is not None and now < (failed.ended_at or 0.0) + KEEP_FAILED_S:
+        surplus = [run for run in surplus if run is not failed]
+    return [run for run in surplus if now >= (run.ended_at or 0.0) + limits.linger_s or run is not ended[0]]
 
 
 def check_other_runs(run: RunRecord, others: Sequence[RunRecord], spec: Service) -> tuple[str, str]:

@@ -1,8 +1,10 @@
-"""Finds jobs whose last run failed, and crons without a success for three scheduled times. Pure."""
+"""Finds jobs whose last run failed, and crons whose runs are missed, skipped or overdue. Pure."""
 
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 from functools import partial
 from itertools import islice
+from zoneinfo import ZoneInfo
 
 from zlayer.base.units import format_duration
 from zlayer.control.jobs.cron_core import schedule_problem
@@ -11,11 +13,12 @@ from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided, problem_id
 from zlayer.model.cron_times import scheduled_times
 from zlayer.model.deployment import Service
-from zlayer.model.jobs import JobRecord, RunRecord, has_runs
+from zlayer.model.jobs import OVERRUNS, JobRecord, RunRecord, has_runs
 from zlayer.model.records import DeploymentRecord
 
 TIMES = 3  # scheduled times without a success
 LEAST_S = 30.0  # a schedule of seconds reaches three times while one container starts
+RECENT_RUNS = 10  # among which overruns count
 SLOW_FACTOR = 2  # a run hangs only if it lasts this much longer than the longest one that succeeded
 
 
@@ -72,11 +75,34 @@ def _judge_job(
         if _is_overdue(record, service, job, runs, now):
             yield overdue(cause=cause or "its runs were missed or cancelled", command=logs or f"zlayer why {name}")
             return
+        yield from _find_lost_times(deployment, service, job)
     if failed is not None:
         part_of = problem_id("deploy", deployment) if failed.trigger == "deploy" else ""
         yield problem(summary=f"the job {name} failed", cause=cause, command=logs, part_of=part_of)
     elif runs and runs[-1].state != "succeeded" and last is not runs[-1]:
         yield Undecided("job", name)
+
+
+def _find_lost_times(deployment: str, cron: Service, job: JobRecord) -> Iterator[Problem]:
+    """Yield warnings about scheduled times at which no run started."""
+    name = f"{deployment}/{cron.name}"
+    warning = partial(Problem, subject=name, deployment=deployment, services=(name,))
+    if job.missed_at:
+        at = datetime.fromtimestamp(job.missed_at, ZoneInfo(cron.timezone))
+        yield warning(
+            kind="missed-run",
+            summary=f"the cron {name} missed its run at {at:%Y-%m-%d %H:%M %Z}",
+            cause="zlayer could not start it then; `catch_up: once` makes up for such runs",
+            command=f"zlayer job run {name}",
+        )
+    is_frequent = len(job.overruns) >= OVERRUNS and job.runs - job.overruns[0] < RECENT_RUNS
+    if is_frequent and cron.concurrency == "forbid":
+        yield warning(
+            kind="skipped-runs",
+            summary=f"the cron {name} skips runs again and again",
+            cause=f"the runs {', '.join(map(str, job.overruns))} were still active at the next scheduled time",
+            command=f"write `concurrency: allow` or a less frequent `schedule` into {cron.name}, and deploy",
+        )
 
 
 def _since_success(runs: Sequence[RunRecord]) -> Sequence[RunRecord]:

@@ -38,6 +38,8 @@ KINDS: Mapping[str, Kind] = {
     "volume": Kind("the volumes of {} have space again", absent="service_absent_s"),
     "dns": Kind("the DNS records of {} are written again", "degraded_after_s"),
     "job": Kind("the job {} succeeded", has_good=True),
+    "missed-run": Kind("", "service_after_s", is_repeated=False),
+    "skipped-runs": Kind("", is_repeated=False),
     "certificate": Kind("the certificate {} was renewed", "service_after_s", has_good=True),
     "node": Kind("node {} reports again", "node_after_s", "node_absent_s", has_good=True),
     "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),

@@ -305,6 +305,12 @@ class Agent:
                 return replica.state.assignment
         return None
 
+    def take_oom_kills(self) -> list[Allocation]:
+        """Return an allocation for each time that a container was killed for lack of memory since the last call."""
+        kills = list(self._services.oom_kills)
+        self._services.oom_kills.clear()
+        return kills
+
     def find_former(self, allocation: Allocation) -> ReplicaState | None:
         """Return the newest replica on this node that has run an earlier revision of the allocation's service."""
         service, earlier = (allocation.deployment, allocation.service, ""), {}

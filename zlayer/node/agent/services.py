@@ -1,5 +1,6 @@
 """What the tasks of all replicas on this node share: the packages below the agent, and the agent's own parts."""
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
@@ -21,6 +22,8 @@ from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.images import Images
 from zlayer.node.network import NodeNetwork
 from zlayer.node.runtime import Runtime
+
+MAX_UNREAD_KILLS = 1000
 
 
 class ReplicaRouting(Protocol):
@@ -99,3 +102,5 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     replicas: NodeReplicas
     # By deployment and service: the revision that last answered here, and the status. A 5xx: it fails deploys
     answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}
+    # An allocation for each kill for lack of memory that the history has not taken yet
+    oom_kills: deque[Allocation] = msgspec.field(default_factory=lambda: deque(maxlen=MAX_UNREAD_KILLS))

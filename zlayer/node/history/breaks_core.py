@@ -12,6 +12,7 @@ from typing import TypeAlias
 import msgspec
 
 PROVING_ANSWERS = 10
+ONSET_S = 600.0  # errors that start later after a revision's first answer did not begin with that revision
 MAX_TRIALS = 200  # of a service
 # Quotes, markup, NUL, templates and `..`: many apps answer such probes with 500 in every revision
 _find_probe = re.compile(rb"(?i)['<>\\`]|\.\.|\$\{|%(?:00|27|3c|3e|5c|60|2e%2e|24%7b)").search
@@ -29,13 +30,17 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
     streak: int = 0  # good answers since the last error
     sampled: int = 0  # requests that were read, of all revisions
     failed_at: float = 0.0  # Unix seconds of the last error
+    begun_at: float = 0.0  # when the revision first answered
+    first_error_at: float = 0.0  # the revision's first error, if the path's errors began with it
+    has_just_failed: bool = False  # the last answer was an error
+    is_inherited: bool = False  # the last answer of the former revision was an error
 
     @property
     def is_failing(self) -> bool:
         """Whether the revision is on trial, and has errors. A path that was requested once is not reported."""
         return self.streak < PROVING_ANSWERS and self.errors > 0 and self.sampled > 1
 
-    def count(self, status: int, weight: int, revision: int, current: int, *, is_clean: bool = True) -> None:
+    def count(self, status: int, weight: int, revision: int, current: int, *, is_clean: bool, at: float) -> None:
         """Add an answer of a replica of `revision`. `current`: the deployment's revision. `is_clean`: the path had
         no error at about the same time."""
         self.sampled += 1
@@ -43,13 +48,19 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
             if self.answered_in and (self.streak >= PROVING_ANSWERS or 2 * self.errors < self.requests):
                 self.worked_in = min(self.answered_in, revision - 1)
             self.revision, self.answered_in, self.requests, self.errors, self.streak = revision, 0, 0, 0, 0
+            self.begun_at, self.first_error_at, self.is_inherited = at, 0.0, self.has_just_failed
+        is_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        self.failed_at = at if is_error else self.failed_at
         if revision < self.revision:
             return
         self.requests += weight
+        self.has_just_failed = is_error
         if status < HTTPStatus.BAD_REQUEST:
             self.answered_in = max(revision, current)
             self.streak += is_clean
-        elif status >= HTTPStatus.INTERNAL_SERVER_ERROR and self.streak < PROVING_ANSWERS:
+        elif is_error and self.streak < PROVING_ANSWERS:
+            if not (self.errors or self.is_inherited) and at < self.begun_at + ONSET_S:
+                self.first_error_at = at
             self.errors += weight
             self.streak = 0
 

@@ -8,7 +8,6 @@ import contextlib
 import logging
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from http import HTTPStatus
 from pathlib import Path
 
 import msgspec
@@ -135,17 +134,18 @@ class Ledger:
     def _count_paths(self, reading: Reading, at: float) -> None:
         trials = self._state.trials
         # The order within a sample is unknown, so good answers prove a revision only if no error came with them
-        failed = {visit[:2] for visit in reading.visits if visit.is_evidence and visit.status >= 500}
-        for series, path, status, took_us, weight, revision, is_evidence in reading.visits:
-            if series not in self._versions:
+        failed = {visit[:2] for visit in reading.visits if visit.is_evidence and visit.is_error}
+        for visit in reading.visits:
+            if visit.series not in self._versions:
                 continue
-            is_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR
-            self._row_of(series, path).count(weight, took_us, is_error=is_error, revision=revision)
-            if is_evidence:
-                trial = trials.setdefault(series, {}).setdefault(path, Trial())
-                current = self._versions[series].revision
-                trial.count(status, weight, revision, current, is_clean=(series, path) not in failed)
-                trial.failed_at = at if is_error else trial.failed_at
+            row = self._row_of(visit.series, visit.path)
+            row.count(visit.status, visit.weight, visit.took_us, is_error=visit.is_error, revision=visit.revision)
+            if visit.is_evidence:
+                trial = trials.setdefault(visit.series, {}).setdefault(visit.path, Trial())
+                current, is_clean = self._versions[visit.series].revision, visit[:2] not in failed
+                trial.count(visit.status, visit.weight, visit.revision, current, is_clean=is_clean, at=at)
+                if visit.is_error and trial.is_failing and trial.first_error_at and trial.revision == visit.revision:
+                    row.first_errors[trial.revision] = trial.first_error_at
         for series, count, is_error in reading.unread:
             if series in self._versions:
                 other = self._row_of(series, OTHER)
@@ -253,7 +253,7 @@ class Ledger:
                     if not query.deployment or series in chosen
                 },
                 current_s=sum(length_s for length_s, _ in self._recent),
-                usage={series: row for series, row in usage.items() if row.memory_bytes is not None},
+                usage={series: row for series, row in usage.items() if row.memory_bytes is not None or row.oom_kills},
                 usage_s=self._total(file, MACHINE, query).counted_s if usage else 0.0,
                 paths=tuple(
                     {series: add_paths(self._path_tables(file, series, *limits)) for series in chosen}

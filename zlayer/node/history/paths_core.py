@@ -7,6 +7,7 @@ import heapq
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from http import HTTPStatus
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -22,7 +23,7 @@ LEADERS_STORED = 8
 SEGMENTS = 4
 _STORED_CUTS = (0.5, 0.8, 0.92, 0.98)  # the 95th percentile is in the middle of a band
 _is_word = re.compile(rb"[a-z_.-]{0,24}|v\d\d?").fullmatch
-_MEASURES = tuple(map(attrgetter, ("requests", "errors", "total_us")))
+_MEASURES = tuple(map(attrgetter, ("requests", "errors", "total_us", "denied", "limited")))
 
 
 class PathSums(msgspec.Struct, array_like=True, gc=False):
@@ -35,12 +36,19 @@ class PathSums(msgspec.Struct, array_like=True, gc=False):
     max_us: int = 0
     latency: Latency = {}
     failed_revisions: tuple[int, ...] = ()
+    denied: int = 0
+    limited: int = 0
+    first_errors: dict[int, float] = {}  # as in `PathHistory`
 
-    def count(self, weight: int, took_us: int | None, *, is_error: bool, revision: int) -> None:
+    def count(self, status: int, weight: int, took_us: int | None, *, is_error: bool, revision: int) -> None:
         """Add a request that stands for `weight` requests. `revision` 0: no replica got it."""
         self.requests += weight
         self.sampled += 1
-        if is_error:
+        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            self.denied += weight
+        elif status == HTTPStatus.TOO_MANY_REQUESTS:
+            self.limited += weight
+        elif is_error:
             self.errors += weight
             if revision and revision not in self.failed_revisions:
                 self.failed_revisions += (revision,)
@@ -76,7 +84,7 @@ def add_paths(tables: Iterable[Mapping[str, PathSums]]) -> Paths:
 
 
 def keep_leaders(paths: Paths, count: int, least_sampled: int = 2) -> Paths:
-    """Return the first `count` paths by requests, errors and time, with the same totals: the others join PARENT/*, and
+    """Return the first `count` paths by each measure, with the same totals: the others join PARENT/*, and
     then OTHER. By default, a path that was requested once is not named."""
     leaders = _find_leaders(paths, count, least_sampled)
     paths = _regroup(paths.items(), lambda name: name if name in leaders else _parent_of(name))
@@ -110,10 +118,19 @@ def _regroup(rows: Iterable[tuple[str, PathSums]], rename: Callable[[str], str])
 
 
 def _add(rows: Sequence[PathSums]) -> PathSums:
-    requests, errors, total_us, sampled, max_us, latencies, failed = zip(
+    requests, errors, total_us, sampled, max_us, latencies, failed, denied, limited, firsts = zip(
         *map(msgspec.structs.astuple, rows), strict=True
     )
-    revisions = tuple(sorted(set().union(*failed)))
+    latest_first = sorted((item for first_errors in firsts for item in first_errors.items()), reverse=True)
     return PathSums(
-        sum(requests), sum(errors), sum(total_us), sum(sampled), max(max_us), add_latencies(latencies), revisions
+        requests=sum(requests),
+        errors=sum(errors),
+        total_us=sum(total_us),
+        sampled=sum(sampled),
+        max_us=max(max_us),
+        latency=add_latencies(latencies),
+        failed_revisions=tuple(sorted(set().union(*failed))),
+        denied=sum(denied),
+        limited=sum(limited),
+        first_errors=dict(latest_first),  # keeps the earliest time of each revision
     )

@@ -133,6 +133,7 @@ def _usage(series: str, node: NodeRecord, answer: NodeHistory) -> ServiceUsage:
         cpu_millicores=average,
         peak_millicores=max(average, row.peak_millicores),
         memory_bytes=row.memory_bytes or 0,
+        oom_kills=row.oom_kills,
         **dict(zip(("cpu_pressure", "memory_pressure", "io_pressure"), row.pressure, strict=False)),
     )
 
@@ -146,6 +147,9 @@ def _paths(answers: Sequence[NodeHistory]) -> Iterator[PathHistory]:
                 service=series,
                 path=path,
                 failed_revisions=row.failed_revisions,
+                denied=row.denied,
+                limited=row.limited,
+                first_errors=dict(row.first_errors),
                 day_before=_figures(before[path]) if path in before else None,
                 **msgspec.structs.asdict(_figures(row)),
             )

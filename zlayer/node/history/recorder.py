@@ -18,7 +18,7 @@ import msgspec
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock, wall_step_s
 from zlayer.errors import HostError
-from zlayer.model.allocation import Assignment
+from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.edge.proxy import TrafficSeries
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.machine import MachineHistory, MachineUsage
@@ -51,8 +51,11 @@ class HistoryRecorder:
         clock: Clock,
         read_usage: Callable[[], Iterable[AllocationUsage]],
         read_machine: Callable[[], MachineUsage | None],
+        take_oom_kills: Callable[[], Iterable[Allocation]] = tuple,
     ) -> None:
-        """`read_usage`: of the containers that run now. `read_machine`: with the average CPU since its last call."""
+        """`read_usage`: of the containers that run now. `read_machine`: with the average CPU since its last call.
+        `take_oom_kills`: an allocation for each kill since its last call."""
+        self._take_oom_kills = take_oom_kills
         self._folder = folder
         self._plane = plane
         self._clock = clock
@@ -142,6 +145,7 @@ class HistoryRecorder:
         plane, orders, now, wall = self._plane, self._orders, self._clock.now(), self._wall()
         length_s, self._sampled_at = min(MINUTE_S, now - self._sampled_at), now
         sums = list(_container_sums(self._read_usage(), orders.assignments if orders is not None else (), length_s))
+        sums += [(_series_of(allocation), Sums(oom_kills=1)) for allocation in self._take_oom_kills()]
         if (machine := self._read_machine()) is not None:
             sums.append((MACHINE, _machine_sums(machine, min(MINUTE_S, now - self._averaged_at))))
             self._averaged_at = self._averaged_at if machine.cpu_millicores is None else now
@@ -220,7 +224,11 @@ def _container_sums(
                 revision=allocation.revision,
                 note=assignment.note,
             )
-            yield f"{allocation.deployment.lower()}/{allocation.service}", row
+            yield _series_of(allocation), row
+
+
+def _series_of(allocation: Allocation) -> str:
+    return f"{allocation.deployment.lower()}/{allocation.service}"
 
 
 def _machine_sums(usage: MachineUsage, length_s: float) -> Sums:

@@ -2,7 +2,7 @@
 
 import random
 import struct
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from itertools import compress
@@ -20,8 +20,8 @@ from zlayer.node.history.sums_core import Sums
 
 SCANNED_RECORDS = 4096  # in one reading; sorting a record by endpoint and result costs a tenth of decoding it
 DECODED_RECORDS = 1000
-# Of struct zl_record: endpoint_key, status, protocol
-_GROUP = struct.Struct("<16xQ92xH3xB134x")
+# Of struct zl_record: endpoint_key, backend_key, status, protocol, reason
+_GROUP = struct.Struct("<16xQQ84xH3xBB133x")
 # backend_key, end_us, status, target_bytes, method, protocol, reason, the three lengths, text
 _FIELDS = struct.Struct("<24xQ80xIHHBBxB2x3B3x124s")
 _NOT_HTTP = (layout.PROTOCOL_TCP, layout.PROTOCOL_UDP)
@@ -58,6 +58,12 @@ class Visit(NamedTuple):
     weight: int  # the number of requests that it stands for
     revision: int  # of the replica; 0: none, or not known
     is_evidence: bool
+    is_maintenance: bool = False
+
+    @property
+    def is_error(self) -> bool:
+        """Whether the request failed."""
+        return self.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not self.is_maintenance
 
 
 class Reading(NamedTuple):
@@ -93,11 +99,13 @@ def read_proxy(source: Source, before: Cursor, now: float) -> Reading:
     raws, is_complete = (
         source.recorder.read_between(before.records, records, SCANNED_RECORDS) if source.recorder else ([], False)
     )
-    by_result, shedding = _sort_records(raws)
+    by_result, shedding, in_maintenance = _sort_records(raws)
     sums, groups = [], []
     for slot, series in source.series.items():
         key, requests, errors, *buckets = _subtract(present[slot], before.counts.get(slot))
         good, bad = by_result[key, False], by_result[key, True]
+        if pages := in_maintenance[key]:  # the counters do not distinguish these pages from errors
+            errors = round(errors * len(bad) / (len(bad) + pages))
         if is_complete and slot not in before.slots and requests > len(good) + len(bad):
             requests, errors, buckets = len(good) + len(bad), len(bad), []  # the rest is a removed namesake's
         latency = dict(compress(enumerate(buckets), buckets))
@@ -110,16 +118,27 @@ def read_proxy(source: Source, before: Cursor, now: float) -> Reading:
     return Reading(Cursor(memory, now, records, counts, slots), sums, _sample(groups, source.revision_of), unread)
 
 
-def _sort_records(raws: Sequence[bytes]) -> tuple[Mapping[tuple[int, bool], list[bytes]], set[int]]:
-    """Return the HTTP requests by endpoint and by whether they failed, and the endpoints that have answered 503."""
-    by_result, shedding = defaultdict(list), set()
+def _sort_records(raws: Sequence[bytes]) -> tuple[Mapping[tuple[int, bool], list[bytes]], set[int], Counter[int]]:
+    """Return the HTTP requests by endpoint and by whether they failed, the endpoints that have failed with 503, and
+    each endpoint's number of maintenance pages."""
+    by_result, shedding, in_maintenance = defaultdict(list), set(), Counter[int]()
     for raw in raws:
-        key, status, protocol = _GROUP.unpack(raw)
-        if protocol not in _NOT_HTTP:
-            by_result[key, status >= 500].append(raw)
-            if status == 503:
-                shedding.add(key)
-    return by_result, shedding
+        key, backend, status, protocol, reason = _GROUP.unpack(raw)
+        if protocol in _NOT_HTTP:
+            continue
+        is_error = status >= 500
+        if is_error and _is_maintenance(status, backend, reason):
+            in_maintenance[key] += 1
+            is_error = False
+        elif status == 503:
+            shedding.add(key)
+        by_result[key, is_error].append(raw)
+    return by_result, shedding, in_maintenance
+
+
+def _is_maintenance(status: int, backend: int, reason: int) -> bool:
+    """Return whether the proxy sent its maintenance page: its only 503 that has no reason."""
+    return (status, backend, reason) == (HTTPStatus.SERVICE_UNAVAILABLE, 0, layout.REASON_NONE)
 
 
 def _sample(groups: Sequence[_Group], revision_of: Callable[[int], int]) -> list[Visit]:
@@ -157,5 +176,12 @@ def _decode(
         revision = revision_of(backend)
         is_judged = revision > 0 and reason in reasons and is_evidence(status, target)
         yield Visit(
-            series, path, status, took_us if is_timed else None, weight + (index < heavier), revision, is_judged
+            series=series,
+            path=path,
+            status=status,
+            took_us=took_us if is_timed else None,
+            weight=weight + (index < heavier),
+            revision=revision,
+            is_evidence=is_judged,
+            is_maintenance=_is_maintenance(status, backend, reason),
         )

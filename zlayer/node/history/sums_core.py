@@ -40,6 +40,7 @@ class Sums(msgspec.Struct, frozen=True, kw_only=True, array_like=True, gc=False)
     # The mean of the minutes' medians, and the highest of their 99th percentiles. Imported rows have no histogram.
     p50_us: float | None = None
     p99_us: float | None = None
+    oom_kills: int = 0
 
     def quantile_us(self, quantile: float) -> float | None:
         """Return a quantile of the histogram; None: no request was timed."""
@@ -80,6 +81,7 @@ def _add(
         note=newest.note,
         p50_us=sum(medians) / len(medians) if medians else None,
         p99_us=max((row.p99_us for row in rows if row.p99_us is not None), default=None),
+        oom_kills=sum(row.oom_kills for row in rows),
     )
 
 

@@ -91,6 +91,32 @@ def test_a_path_is_compared_with_the_day_before(node: Node) -> None:
     assert (path.day_before.p95_us, path.day_before.errors) == (400_000, 0)
 
 
+def test_errors_begin_with_a_revision_only_if_its_code_is_the_first_that_fails(tmp_path: Path) -> None:
+    chance = random.Random(choose_seed())
+    for number in range(25):
+        node, guilty, is_broken, is_down = Node(tmp_path / str(number)), set(), False, False
+        for revision in range(1, 6):
+            was_failing, is_broken = is_broken or is_down, chance.random() < 0.4
+            if is_broken and not was_failing:
+                guilty.add(revision)
+            node.start(revision=revision)
+            for phase in range(3):  # something outside of the cluster fails and recovers, long after the deploy
+                is_down = is_down if phase == 0 else chance.random() < 0.3
+                visits = [get("/cart", 500 if is_broken or is_down else 200, revision=revision)]
+                node.serve(*visits * chance.choice((2, 3, 20)), after_s=chance.choice((700, 4000)))
+            node.ledger.store()
+        (path,) = node.read(DAY_S).paths
+        assert path.first_errors.keys() == guilty
+
+
+def test_a_path_with_many_refusals_is_named_beside_busier_ones(node: Node) -> None:
+    busy = [get(f"/{letter}") for letter in "abcdefghijklmnopqrst" for _ in range(30)]
+    node.serve(*busy, *[get("/login", status) for status in (401, 403, 429, 429, 429)])
+    node.serve(after_s=600)
+    (login,) = (path for path in node.read().paths if path.path == "GET /login")
+    assert (login.errors, login.denied, login.limited) == (0, 2, 3)
+
+
 def test_memory_is_the_peak_of_the_containers_that_ran_together(node: Node) -> None:
     for memory in ((100,), (110,), (60, 60), (90,)):
         node.serve(memory=memory)

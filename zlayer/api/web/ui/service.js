@@ -46,10 +46,11 @@ export function view(live, [name, service], redraw) {
   if (!found) return [head, live.value(key) ? empty(`There is no service ${service} in ${name}.`) : loading()];
   const id = `${name}/${service}`;
   const list = live.value(PROBLEMS.key);
-  const concerns = (one) => one.services.includes(id) || (one.kind === "deploy" && one.deployment === name);
   const problems = (list?.problems ?? []).filter((one) => one.services.includes(id));
   const hasTraffic = found.rtype === "service" && found.endpoints.some((one) => !["tcp", "udp"].includes(one.protocol));
   const past = readHistory(live, { name, service });
+  const isOutage = (one) => past?.outages.some(({ kind, subject }) => kind === one.kind && subject === one.subject); // also of its needs
+  const concerns = (one) => one.services.includes(id) || (one.kind === "deploy" && one.deployment === name) || isOutage(one);
   const figures = [...(hasTraffic ? trafficFigures(past) : []), ...usageFigures(past)];
   return [
     heading(way, state(...serviceState(found, list)), addresses(found), ways(id, found), buttons(live, name, found)),

@@ -590,11 +590,19 @@ class Replica:
             await cancel_and_wait(reporting)
 
     def _warn_of_kill(self) -> None:
-        """Record an event if requests have waited for a replica that did not react to its stop signal."""
-        stop, end = self.state.assignment.service.stop, self.state.exit
+        """Record an event if a replica did not react to its stop signal, and requests have waited or work was lost."""
+        service, allocation, end = self.state.assignment.service, self.state.assignment.allocation, self.state.exit
+        stop = service.stop
         is_killed = end is not None and (end.cause, end.signal) == ("stopped", signal.SIGKILL)
-        if is_killed and stop.signal != "SIGKILL" and stop.grace_s and self.state.assignment.allocation.yielding_since:
-            text = f"the old replica ignored {stop.signal}, and was killed after {stop.grace_s:g} s; requests waited"
+        if not is_killed or stop.signal == "SIGKILL" or not stop.grace_s:
+            return
+        name = stop.signal or "its stop signal"
+        if not service.endpoints and not allocation.run:
+            text = f"the worker was killed {stop.grace_s:g} s after {name}, so its last task may be incomplete"
+            fix = "let it exit on that signal, or raise `stop.grace` above its longest task"
+            self._record.note_event("killed", f"{text}. Try: {fix}", "warning")
+        elif allocation.yielding_since:
+            text = f"the old replica ignored {name}, and was killed after {stop.grace_s:g} s; requests waited"
             self._record.note_event("killed", f"{text}. Try: let the app exit on that signal", "warning")
 
     async def _clean(self) -> None:

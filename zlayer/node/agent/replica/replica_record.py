@@ -321,6 +321,8 @@ class ReplicaRecord:
             message=exit_record.reason,
         )
         self.is_end_written = False
+        if exit_record.oom_killed:
+            self._services.oom_kills.append(self.state.assignment.allocation)
         is_fine = was_requested or (exit_record.code == 0 and bool(self.state.assignment.allocation.run))
         is_fine = is_fine or self._is_completed
         self.note_event("stopped" if was_requested else "exited", exit_record.reason, "info" if is_fine else "warning")
