@@ -82,6 +82,7 @@ class Frameworks(WithoutRecords):
     """Each framework answers after the first `ship` of its file."""
 
     name = "frameworks"
+    data_outside = ("web:/app/media",)  # its file has no volume for the uploads
     steps = ("prepare", "django", "fastapi", "rails", "express", "nextjs", "undo")
 
     @classmethod

@@ -59,6 +59,7 @@ class Previews(App):
     """A record is a row in production's PostgreSQL. Previews have `masked` in its place."""
 
     name = "previews"
+    data_outside = ("web:/app/media",)  # its file has no volume for the uploads
     projects = NO_EXAMPLES
     steps = ("deploy", "use", "masked", "guards", "ci", "agent", "worker", "sleep", "expiry", "large")
     timed_steps = ("sleep", "large")

@@ -82,6 +82,7 @@ class Shop(WithoutCompose):
     """Django. A record is a row in PostgreSQL."""
 
     name = "shop"
+    data_outside = ("web:/app/media",)  # its file has no volume for the uploads
     steps = (
         *("deploy", "use", "staging", "promote", "failed_release", "rotate", "interrupted_rotations"),
         *("refused_rotation", "backup"),
