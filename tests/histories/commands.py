@@ -10,6 +10,7 @@ _VOLUME = "/api/v1/volumes/{name}/{volume}"
 _WORDS = {  # what a word in capitals stands for
     "DEPLOYMENT": r"(?P<name>[a-z][\w-]*)",
     "SERVICE": r"(?P<name>[a-z][\w-]*)/(?P<service>\w+)",
+    "SOURCE": r"(?P<source>[a-z][\w-]*/\w+)",
     "VOLUME": r"(?P<name>[a-z][\w-]*)/(?P<volume>\w+)",
     "NODE": r"(?P<node>node-\d+)",
     "VALUE": r"(?P<value>[\w:.+-]*\w)",
@@ -43,6 +44,9 @@ COMMANDS = {
     "backup target rm VALUE": Request("DELETE", "/api/v1/backup-targets/{value}"),
     "restore SERVICE": Request("POST", f"{_SERVICE}/restore", {"is_beside": False}),
     "restore SERVICE --at VALUE": Request("POST", f"{_SERVICE}/restore", {"is_beside": False, "at": "{value}"}),
+    "restore SERVICE --from SOURCE --at VALUE": Request(
+        "POST", f"{_SERVICE}/restore", {"is_beside": False, "source": "{source}", "backup": "{value}"}
+    ),
     "restore SERVICE --undo": Request("POST", f"{_SERVICE}/restore/undo"),
     "volume move VOLUME NODE": Request("POST", f"{_VOLUME}/move", {"node": "{node}"}),
     "volume move VOLUME NODE --from-standby": Request(

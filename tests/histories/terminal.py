@@ -1,4 +1,4 @@
-"""Runs the command line's own code for `zlayer restore --all` in virtual time.
+"""Runs the command line's own code for `zlayer restore` in virtual time.
 
 That code blocks, so it gets a thread. The thread and the event loop take turns, which keeps a history repeatable.
 """
@@ -8,7 +8,7 @@ import contextlib
 import io
 import queue
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl
@@ -17,14 +17,16 @@ import msgspec
 import pytest
 
 from histories.routes import UnknownRouteError, call_route
+from histories.virtual_time import VirtualClock
 from zlayer.api.problems import to_problem
+from zlayer.cli.storage.data_backup import restore
 from zlayer.cli.storage.restore_all import restore_all
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import ZlayerError
 
 TURN_S = 120.0  # real time, for the thread's work between two requests
 WATCH_S = 2.0
-_USERS_OF_TIME = ("zlayer.cli.storage.restore_all", "zlayer.client.watch")
+_USERS_OF_TIME = ("zlayer.cli.storage.restore_all", "zlayer.cli.storage.data_backup", "zlayer.client.watch")
 
 
 class _InterruptedError(BaseException):
@@ -43,7 +45,15 @@ class Terminal(ApiClient):
 
     async def restore_all(self) -> bool:
         """Return whether the command exits with 0. Raises ZlayerError if it ends with one."""
-        thread = threading.Thread(target=self._run, name="restore --all", daemon=True)
+        return bool(await self._call(lambda: restore_all(self)))
+
+    async def restore(self, arguments: Sequence[str]) -> str:
+        """Return what `zlayer restore ARGUMENTS --yes` prints. Raises ZlayerError."""
+        await self._call(lambda: restore.main([*arguments, "--yes"], standalone_mode=False))
+        return self.printed.getvalue()
+
+    async def _call(self, command: Callable[[], object]) -> object:
+        thread = threading.Thread(target=self._run, args=(command,), name="restore", daemon=True)
         thread.start()
         try:
             message = self._take_turns(None)
@@ -58,7 +68,7 @@ class Terminal(ApiClient):
             thread.join(TURN_S)
         if isinstance(message, BaseException):
             raise message
-        return bool(message)
+        return message
 
     def _take_turns(self, answer: object) -> object:
         """Let the thread run until it has a request or a result."""
@@ -69,6 +79,7 @@ class Terminal(ApiClient):
         ):
             for module in _USERS_OF_TIME:
                 patch.setattr(f"{module}.time", self)
+            patch.setattr("zlayer.cli.storage.data_backup.connect", lambda: self)
             self._to_thread.put(answer)
             return self._to_loop.get(timeout=TURN_S)
 
@@ -85,10 +96,10 @@ class Terminal(ApiClient):
 
     # -- in the thread -------------------------------------------------------------------------------------------------
 
-    def _run(self) -> None:
+    def _run(self, command: Callable[[], object]) -> None:
         try:
             self._receive()
-            self._to_loop.put(restore_all(self))
+            self._to_loop.put(command())
         except BaseException as exc:
             self._to_loop.put(exc)
 
@@ -114,3 +125,9 @@ class Terminal(ApiClient):
 
     def monotonic(self) -> float:
         return self._loop.time()
+
+    def time(self) -> float:
+        async def read_clock() -> float:
+            return VirtualClock().now()
+
+        return self._wait_for(read_clock)

@@ -2,7 +2,7 @@
 
 After each one, whatever has run must have had the rows and files of its backup. The first advice of `status` and of
 `why` must be a command that can be typed; during an outage it may fail. `restore --all` may exit with 0 only if all
-data is back.
+data is back. A restore that names no backup, or the one that zlayer has advised, must bring back the newest data.
 """
 
 import asyncio
@@ -17,12 +17,15 @@ from histories.recovery.apps import find_database, read_files, read_spec
 from histories.recovery.machine import FILES, WRITERS
 from histories.recovery.site import Site
 from histories.rules import ViolationError, read_commands
+from histories.simulated_server import DATA
 from zlayer.api.routes.losses import find_losses, require_confirmation
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import Deployment
 
 PAUSE_S = 20.0  # in which a replica would start
 REMOVAL_S = 900.0
+_NAMED = (DATA, FILES["app"])  # the named volumes of services that keep running
 # SERVICE is drawn. The last six are no commands; see `Hurry._do`
 STEPS = (
     *("scale SERVICE 1", "start SERVICE", "stop SERVICE", "restart SERVICE", "restart shop", "rollout undo shop"),
@@ -31,6 +34,8 @@ STEPS = (
 )
 # These ask the targets and the nodes, so they are drawn more often during an outage
 OUTAGE_STEPS = ("start each service", RESTORE_ALL)
+# These follow when an outage has ended. Each one ends with a restore; SERVICE is drawn among those with backups
+RESTORES = ("restore SERVICE", "release and restore SERVICE", "empty and restore SERVICE", "hide and restore SERVICE")
 
 
 class Hurry:
@@ -50,18 +55,25 @@ class Hurry:
                 steps.insert(self._chance.randint(0, len(steps)), step)
         return steps
 
-    async def play(self, steps: Sequence[str]) -> None:
+    async def play(self, steps: Sequence[str], chance: random.Random | None = None) -> None:
         """Raises ViolationError."""
         await asyncio.sleep(PAUSE_S)
         for step in steps:
             names = (find_database(self._site), *read_spec(self._site).services)
-            self._log.append(line := step.replace("SERVICE", f"shop/{self._chance.choice(names)}"))
+            self._log.append(line := step.replace("SERVICE", f"shop/{(chance or self._chance).choice(names)}"))
             try:
                 await self._do(line)
             except ZlayerError as exc:
                 self._log.append(f"refused: {exc.what}")
             await asyncio.sleep(PAUSE_S)
             await self._check()
+
+    async def restore_services(self, chance: random.Random) -> None:
+        """Play some of `RESTORES`. Raises ViolationError."""
+        for step in chance.choices(RESTORES, k=chance.randint(0, 3)):
+            names = [name for name in read_spec(self._site).services if name != "late"]
+            name = chance.choice([*names, *(name for name in names if name in WRITERS)])
+            await self.play([step.replace("SERVICE", f"shop/{name}")], chance)
 
     async def finish(self) -> None:
         """After `restore --all`: deploy the first file again, which also starts what was stopped."""
@@ -97,8 +109,44 @@ class Hurry:
                 for name in spec.services:
                     with contextlib.suppress(ZlayerError):
                         await self._type(f"start shop/{name}")
+            case ["volume", "release", _] if not self._is_waiting(f"shop/{database}"):
+                await self._release_lost(line, f"shop/{database}")
+            case ["restore", service] if service != "--all":
+                if self._is_waiting(service) or service != f"shop/{database}":  # a dump lacks the rows since
+                    await self._type(line)
+            case [action, "and", "restore", service]:
+                if self._is_waiting(service) and (key := FILES.get(service.partition("/")[2], DATA)) in _NAMED:
+                    await self._give_up(action, service, "/".join(key))
             case _:
                 await self._type(line)
+
+    def _is_waiting(self, service: str) -> bool:
+        return is_waiting(self._site.cache, self._site.tables, *service.split("/"))
+
+    async def _release_lost(self, line: str, service: str) -> None:
+        """The release of a silent node's volume gives its data up, so the restore that it advises must follow."""
+        if not (self._site.has_outage or self._site.has_rows(self._rows)):
+            advice = (await self._site.control.run(line)).warnings[0]
+            await asyncio.sleep(2 * PAUSE_S)
+            await self._follow(advice, service)
+
+    async def _give_up(self, action: str, service: str, volume: str) -> None:
+        """Start a service without its data, and get that data back as zlayer advises. `action`: "release" the volume
+        first; "hide" the data by a backup of the empty volume; or only start it "empty"."""
+        control, advice = self._site.control, f"zlayer restore {service}"
+        if action == "release":
+            advice = (await control.run(f"volume release {volume}")).warnings[0]
+        await control.run(f"start {service} --yes")
+        await asyncio.sleep(2 * PAUSE_S)
+        if action == "hide":
+            for _ in range(2):  # see `find_emptied_at`
+                await control.run(f"backup create {service}")
+                await asyncio.sleep(2.0)
+            advice = (await control.run(f"restore {service}")).partition("from before that:")[2]
+        await self._follow(advice, service)
+        await asyncio.sleep(PAUSE_S)
+        await self._check()
+        await control.run(f"backup create {service}")  # a plain restore would take a backup of the empty volume
 
     async def _type(self, line: str) -> None:
         await self._site.control.run(line)

@@ -20,6 +20,7 @@ from histories.recovery.machine import FILES, Database, DumpSave, Machine
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
 from histories.simulated_server import DATA, SERVER, Server
+from histories.terminal import Terminal
 from histories.virtual_time import VirtualClock
 from zlayer.api.routes import data as routes
 from zlayer.base.aio import supervise
@@ -127,6 +128,12 @@ class Control(Server):
             *(turn for name, turn in data.loops(store).items() if name in _LOOPS),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
+
+    async def run(self, line: str) -> Any:
+        """A restore of one service runs the command line's code, which chooses the backup, and returns its output."""
+        if line.startswith("restore shop/") and not line.endswith("--undo"):
+            return await Terminal(self.deps).restore(line.split()[1:])
+        return await super().run(line)
 
     async def call(self, route: str, *arguments: object) -> Any:
         """Call a function of the API."""

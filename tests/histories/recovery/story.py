@@ -66,6 +66,7 @@ class Story:
     ) -> None:
         """`app`: the services besides the database, from `FILES`."""
         self.app, self.chance = app, random.Random(seed)
+        self._restore_chance = random.Random(f"restores {seed}")  # separate, so that it changes no other draw
         self.saved_files: dict[tuple[str, ...], set[int]] = {}  # by volume or bind mount of these services
         self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder
         self._numbers, self.clock = itertools.count(2), VirtualClock()
@@ -391,16 +392,25 @@ class Story:
         await self.site.control.run(f"node confirm --branch {self.branch}")
         self.is_forked = False
 
-    async def _recover_in_hurry(self, site: Site, steps: Sequence[str]) -> None:
+    async def _recover_in_hurry(self, site: Site, steps: Sequence[str], *, is_renamed: bool = False) -> None:
+        """`is_renamed`: CI deploys the file from before the database's last rename."""
         hurry = Hurry(site, self.chance, self.saved, self.saved_files)
         with site.suffer("" if steps else self.chance.choice(("", *OUTAGES))):
             await hurry.play(steps or hurry.draw_steps())
+        if is_renamed:
+            await hurry.play(["rename the database"], self._restore_chance)
+            await hurry.play([f"restore shop/{find_database(site)}"], self._restore_chance)
+        if not steps:
+            await hurry.restore_services(self._restore_chance)
         await restore_all(site)
         await hurry.finish()
 
     async def hurried_recovery(self, steps: Sequence[str] = ()) -> None:
         """Lose the server, and type other commands before `restore --all`. Without `steps`, they are drawn."""
-        await self.recovery(recover=lambda site: self._recover_in_hurry(site, steps))
+        if is_renamed := not steps and self._restore_chance.random() < 0.25:
+            await self.rename()
+            await self.backup()
+        await self.recovery(recover=lambda site: self._recover_in_hurry(site, steps, is_renamed=is_renamed))
 
     async def recovery(
         self, machine: Machine | None = None, recover: Callable[[Site], Awaitable[object]] = restore_all

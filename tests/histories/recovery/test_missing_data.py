@@ -115,7 +115,7 @@ def test_a_release_names_the_backup_and_leaves_a_waiting_service_to_the_recovery
     async def steps(story: Story) -> None:
         site = await lose_server(story)
         backup, wait = (await site.control.run("volume release shop/data")).warnings
-        assert backup.endswith("restore it: zlayer restore shop/db")
+        assert re.search(r"backup (\w+) of shop/db.*restore it: zlayer restore shop/db --at \1$", backup)
         assert wait.startswith("shop/db stays stopped: zlayer restore --all")
         await asyncio.sleep(PAUSE_S)
         await restore_all(site)

@@ -167,6 +167,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/data-backups",
         "POST /api/v1/data-backups/{name}/refresh",
         "POST /api/v1/deployments/{name}/services/{service}/restore/prepare",
+        "GET /api/v1/deployments/{deployment}/services/{service}/restore/choice",
         "POST /api/v1/recovery-plan",
         "POST /api/v1/backup-branches/{branch}/confirm",
         "GET /api/v1/backup-targets",

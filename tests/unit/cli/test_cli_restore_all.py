@@ -10,6 +10,7 @@ from zlayer.client.api_client import ApiError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataBackup
 from zlayer.model.storage.former_data import STRAY
+from zlayer.model.storage.recovery_plans import RestoreChoice
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import UNCONFIRMED, FormerView, VolumeView
 
@@ -73,5 +74,6 @@ def test_a_restore_names_the_newer_backup_that_it_skips(capsys, monkeypatch) -> 
     ]
     monkeypatch.setattr(data_backup, "read_continuous", lambda *_: ContinuousRecord(default="nightly"))
     monkeypatch.setattr(data_backup, "_list_for_restore", lambda *_, **__: backups)
-    assert data_backup._choose(None, "shop/db", "", "").id == "nightly"
+    monkeypatch.setattr(data_backup, "read_choice", lambda *_: RestoreChoice())
+    assert data_backup._choose(None, "shop/db", "", "", is_in_place=True).id == "nightly"
     assert "--at extra" in capsys.readouterr().err

@@ -27,6 +27,13 @@ def test_volumes_are_paired_by_their_path_before_their_name() -> None:
     assert [(part.file, part.name) for part in fitted.parts] == [("a", "b"), ("c", "c")]
 
 
+def test_a_volume_that_both_services_write_gets_its_own_files() -> None:
+    old = service("image: {name: a}, volumes: [{name: a, target: /a}, {name: b, target: /b}]")
+    new = service("image: {name: a}, volumes: [{name: b, target: /a}]")
+    fitted = fit_backup(backup("files", a=0, b=0), old, new, is_same_deployment=True)
+    assert [(part.file, part.name) for part in fitted.parts] == [("b", "b")]
+
+
 def test_a_dump_is_refused_by_another_kind_of_server() -> None:
     with pytest.raises(InvalidError, match="no such server"):
         fit_backup(backup("postgres"), service("postgres: 17"), service("mysql: 8.4"))

@@ -33,7 +33,7 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.data_summary import DataSummary
 from zlayer.model.storage.moments_core import ChangeMarks, ChangesRequest
-from zlayer.model.storage.recovery_plans import RecoveryPlan
+from zlayer.model.storage.recovery_plans import RecoveryPlan, RestoreChoice
 
 FILE = "application/octet-stream"
 LAST_MOMENT = 1e11  # Unix seconds; a larger number has milliseconds
@@ -230,6 +230,17 @@ async def verify_data_backup(
     )
 
 
+@get(
+    f"{SERVICE}/restore/choice",
+    tags=["Backups"],
+    responses=problems(),
+    opt={"role": "reader", "scope": "deployment"},
+)
+async def get_restore_choice(deployment: FromPath[str], service: FromPath[str], deps: Deps) -> RestoreChoice:
+    """Show which listed backups have the newest data of a service's volumes, whichever service has made them."""
+    return deps.data.recoveries.choose(deployment, service) if deps.data.recoveries else RestoreChoice()
+
+
 @post(
     f"{SERVICE}/restore",
     status_code=200,
@@ -252,7 +263,7 @@ async def restore_data(
 
     With `at`, a PostgreSQL with a continuous backup gets its commits up to that moment; if no target has it, 404 names
     the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup;
-    volumes that have files keep them.
+    volumes that have files keep them. Any other service gets what `restore/choice` shows.
     """
     _check_moment(data.at, data.backup or data.source)
     if not data.is_beside and (record := deps.admission.find_record(deployment.lower())) is not None:
@@ -263,6 +274,8 @@ async def restore_data(
             raise InvalidError("`source` must be DEPLOYMENT/SERVICE, and needs `is_beside: false`")
         check_deployment(request, other)
         log_write(request, "restore-data", deployment, service=service, backup=data.backup, source=data.source)
+        if deps.data.recoveries is not None and other.lower() == deployment.lower():
+            return await deps.data.recoveries.restore(deployment, service, data)
         return await deps.data.restores.restore_from(deployment, service, data)
     if data.is_beside and not visible_to(request)(copy := restored_name(deployment)):
         raise ForbiddenError(
@@ -403,6 +416,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     remove_data_backups,
     plan_recovery,
     prepare_restore,
+    get_restore_choice,
     refresh_data_backups,
     verify_data_backup,
     restore_data,

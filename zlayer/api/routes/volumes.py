@@ -184,7 +184,7 @@ async def release_volume(data: JSONBody[VolumeRelease], deps: Deps, request: Cal
     released = await deps.data.volumes.release(data.name)
     log_write(request, "release-volume", "", volume=released.name)
     plans = deps.data.recovery_plans
-    backup = plans.name_backup(tuple(released.name.split("/"))) if plans is not None else ""
+    backup = await plans.name_backup(tuple(released.name.split("/"))) if plans is not None else ""
     if not backup:
         return released
     return msgspec.structs.replace(released, warnings=(f"volume {released.name}: {backup}", *released.warnings))

@@ -15,6 +15,7 @@ from zlayer.base.firewall_ports import parse_closed_ports
 from zlayer.cli.public_address import address_from_here, host_from_here, public_address
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import EndpointView, NodeView, ServiceDetails
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 
 CONNECT_S = 5.0
 ANSWER_S = 15.0
@@ -40,7 +41,9 @@ def site_warnings(client: ApiClient, services: Iterable[ServiceDetails]) -> Iter
                 continue
             with channel:
                 problem = _find_problem(channel, url)
-            if problem:
+            if problem and waits_for_data(service.scale):
+                yield f"{url} {problem}, because {service.name} waits for its data. Try: {RESTORE_ALL}"
+            elif problem:
                 yield f"{url} {problem}. Try: zlayer logs {service.deployment}/{service.name}"
 
 

@@ -28,6 +28,7 @@ from zlayer.cli.storage.continuous import (
     span_lines,
 )
 from zlayer.cli.storage.download import save_download
+from zlayer.cli.storage.restore_choice import print_emptied, print_later_releases, print_newer, read_choice
 from zlayer.cli.storage.table_advice_core import advise_table
 from zlayer.cli.storage.times_core import NEWEST, read_time
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
@@ -116,8 +117,8 @@ def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
     default="",
     metavar="WHEN",
     help="A backup's ID, or a time: that moment of a continuous backup, else the last backup before it. 10m ago, "
-    "14:07, yesterday, '2026-12-21 03:00 UTC', now. [default: the newest backup, except the extra ones after a "
-    "restore, load, upgrade or failover]",
+    "14:07, yesterday, '2026-12-21 03:00 UTC', now. [default: the newest backup of the service's volumes, except the "
+    "extra ones after a restore, load, upgrade or failover]",
 )
 @click.option(
     "--from",
@@ -212,9 +213,13 @@ def restore(
     if file is not None and table is None:
         backups = _list_for_restore(client, name, at)
         at = at or _find_default(read_continuous(client, _path(name, "backups")), backups)
-        _restore_file(client, name, select_backup(backups, at, time.time(), name), file, to)
+        backup = select_backup(backups, at, time.time(), name)
+        print_newer(read_choice(client, _path(name, "restore")), backup.made_at)
+        _restore_file(client, name, backup, file, to)
         return
-    chosen = _choose(client, name, source, at)
+    chosen = _choose(client, name, source, at, is_in_place=not beside and table is None)
+    if isinstance(chosen, DataBackup) and not source and chosen.service != parse_target(name).service:
+        source = f"{chosen.deployment}/{chosen.service}"
     backup_id, moment = (chosen.id, None) if isinstance(chosen, DataBackup) else ("", chosen)
     if table is not None:
         _restore_table(client, name, TableRequest(table=table, backup=backup_id, at=moment))
@@ -248,15 +253,22 @@ def restore(
     print_emptied(restored)
 
 
-def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | Moment:
+def _choose(client: ApiClient, name: str, source: str, at: str, *, is_in_place: bool) -> DataBackup | Moment:
     """Return what `--at` names, and print how a moment was read. Without it, only a service that has no data gets a
-    moment. `source`: that of `--from`."""
+    moment, and the backup may be that of another service with the same volumes. `source`: that of `--from`."""
     owner = source or name
     record = read_continuous(client, _path(owner, "backups"))
     is_empty = bool(record.targets) and not source and (record.emptied_at > 0 or _is_waiting(client, name))
     backups = _list_for_restore(client, owner, at, is_empty=is_empty)
+    choice = read_choice(client, _path(name, "restore"))
+    if is_in_place and not source and not at:
+        choice.check(name)
+        if (other := choice.backup) is not None:
+            click.echo(f"{other.deployment}/{other.service} has made the newest backup of the data of {name}", err=True)
+            return other
     if is_empty or not at:  # the node may just have read its targets
         record = read_continuous(client, _path(owner, "backups"))
+        is_empty = is_empty or (bool(record.targets) and not source and _is_waiting(client, name))  # under a new name
     if is_empty and not at and (record.default == "now" if record.default else is_newer(record, backups)):
         at = "now"  # an older server names no default
     if (moment := select_moment(owner, record, backups, at, time.time())) is not None:
@@ -264,12 +276,15 @@ def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | 
             click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
             for line in advise_histories(name, record) if moment == "newest" and not is_empty else ():
                 click.echo(line, err=True)
+            if moment != "newest":
+                print_newer(choice, moment)
             return moment
         receiver = client.get(deployment_path(parse_target(name).deployment, "/status"), DeploymentProgress)
         if receiver.deployment.environment != PREVIEW:  # the node refuses a preview, which must get no unmasked rows
             raise refuse_other_moment(name, source, moment)
     wanted = at or _find_default(record, backups)
     backup = select_backup(backups, wanted, time.time(), owner, has_moments=find_covering(record, None) is not None)
+    print_newer(choice, backup.made_at)
     for line in () if at else advise_moments(owner, record, backup):
         click.echo(line, err=True)
     if not at and (newest := max(backups, key=lambda one: one.made_at)).is_initial and newest.made_at > backup.made_at:
@@ -312,23 +327,6 @@ def find_waiting(client: ApiClient, deployment: str) -> list[str]:
     return [service.name for service in services if waits_for_data(service.scale)]
 
 
-def print_emptied(restored: DataRestored) -> None:
-    """Name the data that the restore has not brought back: an earlier generation, and tables that no moment has."""
-    if restored.earlier_data:
-        name = f"{restored.backup.deployment}/{restored.service}"
-        click.echo(
-            f"this data of {name} began on an empty volume\n"
-            f"  to get the data from before that: zlayer restore {name} --at {restored.earlier_data}",
-            err=True,
-        )
-    if restored.emptied_tables:
-        click.echo(
-            f"warning: unlogged tables are empty: {printable(', '.join(restored.emptied_tables))}\n"
-            f"  a dump has their rows: zlayer restore {restored.backup.deployment}/{restored.service} --table NAME",
-            err=True,
-        )
-
-
 def _print_beside(restored: DataRestored, described: str) -> None:
     if restored.unchanged_folders:
         click.echo(f"left out, for lack of room on the node's disk: {', '.join(restored.unchanged_folders)}")
@@ -359,20 +357,6 @@ def _print_replaced(name: str, restored: DataRestored, data: str) -> None:
     undo = f" To undo {undone}: zlayer restore {name} --undo" if restored.can_undo else ""
     click.echo(f"it was stopped for {restored.stopped_s:.0f} s.{undo}")
     print_later_releases(restored)
-
-
-def print_later_releases(restored: DataRestored) -> None:
-    """Warn if the application may expect a newer schema or newer files than the restored data has."""
-    for job in sorted({*restored.later_jobs} - {*restored.later_releases}):
-        text = f"{job} has run since this backup, so its files may be older than the app"
-        click.echo(f"warning: {text}\n  write them again: zlayer job run {job} --wait", err=True)
-    for job in restored.later_releases:
-        click.echo(
-            f"warning: {job} has run since this backup, so the data may lack a migration\n"
-            f"  migrate it again: zlayer job run {job}\n"
-            f"  or go back to an earlier version of the app: zlayer rollout undo {restored.deployment}",
-            err=True,
-        )
 
 
 def _undo(client: ApiClient, name: str, replica: int | None, former: str, *, yes: bool) -> None:

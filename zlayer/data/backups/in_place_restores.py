@@ -26,7 +26,7 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.folder_restores import FolderRestore
-from zlayer.data.backups.other_source_core import find_source_login, fit_backup, has_same_login
+from zlayer.data.backups.other_source_core import find_source_login, fit_backup, has_same_login, match_shared
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
@@ -81,7 +81,10 @@ class InPlaceRestore:
         self._load = load
         self._source = source
         self._options = f" --from {backup.deployment}/{backup.service}" if source is not None else ""
-        backup = fit_backup(backup, source, spec) if source is not None else backup
+        is_same = backup.deployment.lower() == deployment.lower()
+        # Whether the backup has earlier data of these volumes, and not that of other volumes
+        self._is_of_volumes = source is None or (is_same and bool(match_shared(source, spec)))
+        backup = fit_backup(backup, source, spec, is_same_deployment=is_same) if source is not None else backup
         self._parts = parts
         self._nodes = parts.nodes
         self._deployment = deployment
@@ -366,7 +369,7 @@ class InPlaceRestore:
         if not exchanges:
             return await parts.exchanges.restart(self._deployment, service, backup.id, fill_folders)
         record = msgspec.structs.replace(restore_record(exchanges, backup.id, at), keeps_stopped=not self._starts)
-        is_own = self._source is None and bool(backup.target)  # else of another service, or a user's dump
+        is_own = self._is_of_volumes and bool(backup.target)  # else of another service, or a user's dump
         origin = (backup.stamp or UNSTAMPED).origin if is_own else None
         return await parts.exchanges.replace(
             self._deployment, self._spec, record, prepare, keeps_settings=backup.method == "postgres", origin=origin

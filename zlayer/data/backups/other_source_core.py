@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from zlayer.data.backups.recovery_plan_core import list_written
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.deployment import BackupMethod, Deployment, Service, Volume, env_source
 from zlayer.model.storage.data import FILE_METHODS, GLOBALS, DataBackup, DataPart, SourceLogin
@@ -30,7 +31,13 @@ def check_receiver(receiver: Deployment) -> None:
         )
 
 
-def fit_backup(backup: DataBackup, source: Service, spec: Service) -> DataBackup:
+def match_shared(source: Service, spec: Service) -> Mapping[str | None, str | None]:
+    """Pair the names in backups of the volumes and bind mounts that two services of one deployment both write."""
+    written = list_written(spec)
+    return {name: written[mount] for mount, name in list_written(source).items() if mount in written}
+
+
+def fit_backup(backup: DataBackup, source: Service, spec: Service, *, is_same_deployment: bool = False) -> DataBackup:
     """Return the backup with the names that `spec` has for the volumes of `source`, and without those that it lacks.
     Raises InvalidError if a dump is of another kind of database."""
     prefixes = _PREFIXES.get(backup.method, ())
@@ -39,7 +46,10 @@ def fit_backup(backup: DataBackup, source: Service, spec: Service) -> DataBackup
             f"backup {backup.id} is a dump by {backup.method}, and {spec.name} is no such server",
             why=f"it has no variable {prefixes[0]}…",
         )
-    names = _match_volumes(_list_data(source), _list_data(spec))
+    shared = match_shared(source, spec) if is_same_deployment else {}
+    sources = [volume for volume in _list_data(source) if volume.name not in shared]
+    mounts = [volume for volume in _list_data(spec) if volume.name not in shared.values()]
+    names = {**_match_volumes(sources, mounts, pairs_single=not shared), **shared}
 
     def rename(parts: Sequence[DataPart]) -> tuple[DataPart, ...]:
         return tuple(msgspec.structs.replace(part, name=names[part.name]) for part in parts if part.name in names)
@@ -62,9 +72,11 @@ def _list_data(spec: Service) -> Sequence[Volume]:
     return [volume for volume in with_named_folders(spec).volumes if volume.name and not volume.read_only]
 
 
-def _match_volumes(sources: Sequence[Volume], mounts: Sequence[Volume]) -> Mapping[str | None, str | None]:
-    """Pair volumes by their path in the container, else by name; two single ones always."""
-    if len(sources) == len(mounts) == 1:
+def _match_volumes(
+    sources: Sequence[Volume], mounts: Sequence[Volume], *, pairs_single: bool
+) -> Mapping[str | None, str | None]:
+    """Pair volumes by their path in the container, else by name. `pairs_single`: two single ones always."""
+    if pairs_single and len(sources) == len(mounts) == 1:
         return {sources[0].name: mounts[0].name}
     names = {old.name: new.name for old in sources for new in mounts if old.target == new.target}
     free = {new.name for new in mounts} - {*names.values()}

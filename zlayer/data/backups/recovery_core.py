@@ -73,7 +73,7 @@ def choose_recovery(holdings: Holdings) -> Source | None:
 
 def rank_source(holdings: Holdings, source: Source) -> tuple[int, bool, float]:
     """Return the key by which a recovery prefers the greatest source. Its first part is negative for other branches."""
-    stored = _stored(source)
+    stored = stored_part(source)
     return holdings.lineage.depth_of(stored), stored.at <= holdings.now + FUTURE_S, stored.at
 
 
@@ -87,7 +87,7 @@ def is_due(holdings: Holdings, line: str) -> bool:
     """Return whether a recovery would miss the present data, or the last time of the schedule `line`."""
     if (source := choose_recovery(holdings)) is None or not has_present_data(holdings):
         return True
-    at = _stored(source).at
+    at = stored_part(source).at
     return at > holdings.now + FUTURE_S or (next_time(line, "UTC", at) or math.inf) <= holdings.now
 
 
@@ -107,7 +107,7 @@ def find_emptied_at(holdings: Holdings) -> float:
     regular = Counter(one.target for one in holdings.backups if not one.is_initial and _is_present(one, generation))
     is_regular = max(regular.values(), default=0) >= (2 if holdings.is_released and holdings.moments else 1)
     # A restored state may be older than the restore that has ended this generation
-    has_ended = any((_stored(one).stamp or UNSTAMPED).generation > generation.id for one in earlier)
+    has_ended = any((stored_part(one).stamp or UNSTAMPED).generation > generation.id for one in earlier)
     return generation.at if generation.reason == "empty" and earlier and not (is_regular or has_ended) else 0.0
 
 
@@ -125,17 +125,18 @@ def choose_restore(holdings: Holdings) -> Source | None:
 def find_earlier_data(holdings: Holdings, restored: DataBackup) -> str:
     """Return the value of `--at` for the last data from before the restored data began empty; empty: there is none."""
     origin = (restored.stamp or UNSTAMPED).origin
-    earlier = holdings.only(one for one in holdings.sources if (_stored(one).stamp or UNSTAMPED).origin < origin)
+    earlier = holdings.only(one for one in holdings.sources if (stored_part(one).stamp or UNSTAMPED).origin < origin)
     source = choose_recovery(earlier)
     return "" if source is None else source.id if isinstance(source, DataBackup) else format_utc(source.span.until)
 
 
-def _stored(source: Source) -> Stamped:
+def stored_part(source: Source) -> Stamped:
+    """Return what has the source's time and stamp."""
     return source if isinstance(source, DataBackup) else source.span
 
 
 def _is_present(source: Source, generation: Generation) -> bool:
-    stored = _stored(source)
+    stored = stored_part(source)
     return stored.at >= generation.at if stored.stamp is None else stored.stamp.generation == generation.id
 
 

@@ -44,12 +44,12 @@ class Offer(NamedTuple):
     def names(self, key: VolumeKey) -> bool:
         """Return whether the backup lists this volume or bind mount among its parts."""
         name = list_written(self.spec).get(key[1])
-        parts = _list_parts(self.source)
+        parts = list_parts(self.source)
         return any(part.name == name and part.volume[1:] in ((), key[2:]) for part in parts)
 
     def may_have(self, key: VolumeKey) -> bool:
         """Return whether the backup may have data of a volume that it is offered for; it may lack a replica's."""
-        return not has_replica(key) or not _list_parts(self.source) or self.names(key)
+        return not has_replica(key) or not list_parts(self.source) or self.names(key)
 
 
 class LostVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +121,7 @@ def locate_unmounted(volume: LostVolume, holdings: Holdings, services: Iterable[
             return part.name.startswith(f"{FOLDER_PREFIX}-") and part.name not in written
         return part.name == volume.key[1] and part.volume[1:] in ((), volume.key[2:])
 
-    having = holdings.only(backup for backup in holdings.backups if any(map(is_match, _list_parts(backup))))
+    having = holdings.only(backup for backup in holdings.backups if any(map(is_match, list_parts(backup))))
     if isinstance(backup := choose_recovery(having), DataBackup):
         return f"backup {backup.id} of {backup.deployment}/{backup.service}"
     return choose_source(volume.key[0], volume, {}).origin
@@ -166,7 +166,7 @@ def list_written(service: Service) -> Mapping[str, str]:
 
 def choose_offers(all_holdings: Iterable[Holdings]) -> Mapping[str, Offer]:
     """Return the backup for each volume, by `name_mount`: that of its database, else the newest one."""
-    offers = [pair for own in all_holdings for one in (own, *_inherit_backups(own)) for pair in _list_offers(one)]
+    offers = [pair for own in all_holdings for one in (own, *inherit_backups(own)) for pair in _list_offers(one)]
     return dict(sorted(offers, key=lambda pair: (pair[1].is_database, pair[1].rank)))
 
 
@@ -205,7 +205,7 @@ def _select_containing(holdings: Holdings, names: Collection[str]) -> Holdings:
     return holdings.only((*having, *moments))
 
 
-def _inherit_backups(holdings: Holdings) -> Iterator[Holdings]:
+def inherit_backups(holdings: Holdings) -> Iterator[Holdings]:
     """Yield, for each service that is no longer deployed, its backups of the volumes that this service writes now."""
     if (spec := holdings.spec) is None:
         return
@@ -213,7 +213,7 @@ def _inherit_backups(holdings: Holdings) -> Iterator[Holdings]:
     fitting = [
         backup
         for backup in holdings.leftovers
-        if any(part.name in names for part in _list_parts(backup))
+        if any(part.name in names for part in list_parts(backup))
         # Another program's copy of a database's files may be inconsistent, and only a database loads a dump
         if (backup.method != "files" or not holdings.sources if is_database else backup.method == "files")
     ]
@@ -221,7 +221,7 @@ def _inherit_backups(holdings: Holdings) -> Iterator[Holdings]:
         yield holdings.only(backup for backup in fitting if backup.service == former)
 
 
-def _list_parts(source: Source) -> Sequence[DataPart]:
+def list_parts(source: Source) -> Sequence[DataPart]:
     """Return the parts that stand for volumes."""
     if not isinstance(source, DataBackup):
         return ()
@@ -230,5 +230,5 @@ def _list_parts(source: Source) -> Sequence[DataPart]:
 
 def _contains(source: Source, name: str) -> bool:
     # A moment gets the other files from the last backup, and a dump of zlayer 0.1.0 names no volume
-    parts = _list_parts(source)
+    parts = list_parts(source)
     return not parts or any(part.name == name for part in parts)

@@ -1,5 +1,7 @@
 """Collects the facts for `recovery_plan_core`, and names what an operator gives up by a start or a release."""
 
+import asyncio
+import contextlib
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
@@ -15,20 +17,24 @@ from zlayer.data.backups.recovery_plan_core import (
     locate_unmounted,
     plan_recovery,
 )
+from zlayer.data.backups.restore_choice_core import advise_offer
 from zlayer.data.backups.restored_starts import read_offers
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import DataBackup, is_temporary
+from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
-from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
+from zlayer.model.storage.recovery_plans import PlannedVolume, RecoveryPlan, RecoveryStep
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Tables, WatchCache
+
+LISTING_S = 30.0  # of the targets during a release, within the time for which a client waits
+UNREAD = "a target that cannot be read may have a backup"
 
 
 class RecoveryPlans:
@@ -87,8 +93,7 @@ class RecoveryPlans:
         is_read = bool(deployed.spec.branch) or await self._read_targets(deployment)
         name, offers = f"{deployed.spec.name}/{service}", self._read_offers(deployed.spec)
         volumes = [choose_source(deployed.spec.name, self._describe_volume(key), offers) for key in keys]
-        otherwise = "it has no backup or copy" if is_read else "a target that cannot be read may have a backup"
-        places = {one.name: f"its data is in {one.origin}" if one.origin else otherwise for one in volumes}
+        places = {one.name: _describe_place(one, is_read=is_read) for one in volumes}
         if not accepts_losses and (not is_read or any(volume.origin for volume in volumes)):
             command = next((volume.command for volume in volumes if volume.command), RESTORE_ALL)
             raise LossNotConfirmedError(
@@ -98,16 +103,24 @@ class RecoveryPlans:
             )
         return tuple(f"{name} starts without the data of {volume}: {place}" for volume, place in places.items())
 
-    def name_backup(self, key: VolumeKey) -> str:
-        """Return the backup that has a volume's data, and the command that restores it; empty: none is known."""
+    async def name_backup(self, key: VolumeKey) -> str:
+        """Return the backup that has a volume's data, and the command that restores it; empty: there is none. During a
+        recovery, the targets are read first: the restored state lacks the latest backups."""
         deployed = self._cache.find(self._tables.deployments, key[0]).value
-        if deployed is None or (offer := self._read_offers(deployed.spec).get(key[1])) is None:
+        if deployed is None:
             return ""
-        name = deployed.spec.name
-        option = f" --from {name}/{offer.maker}" if offer.is_inherited else ""
-        if not offer.is_latest and isinstance(offer.source, DataBackup):
-            option += f" --at {offer.source.id}"
-        command = f"zlayer restore {name}/{offer.spec.name}{option}"
+        name, is_read = deployed.spec.name, True
+        is_recovery = self._later_backups.is_unread(name) or list_missing(self._cache, self._tables, name)
+        if is_recovery and not deployed.spec.branch:
+            is_read = False
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LISTING_S):
+                    is_read = await self._read_targets(name)
+        if not is_read:
+            return "its newest backup is not known, because a target cannot be read: zlayer status"
+        if (offer := self._read_offers(deployed.spec).get(key[1])) is None:
+            return ""
+        command = advise_offer(name, offer)
         return f"its data is in {describe_offer(name, offer)}. When the service runs, restore it: {command}"
 
     def _report_unmounted(self, deployment: str) -> Iterator[Problem]:
@@ -118,11 +131,14 @@ class RecoveryPlans:
         holdings = self._backups.holdings(deployment, "").only(backups)
         for key in keys:
             if origin := locate_unmounted(self._describe_volume(key), holdings, self._list_services(deployment)):
+                cause = f"its data {'may be' if is_host_folder(key) else 'is'} in {origin}"
+                if self._later_backups.is_unread(deployment):
+                    cause = f"{origin} has data of it, and a target that was not read yet may have newer data"
                 yield Problem(
                     kind="missing-data",
                     subject=volume_name(key),
                     summary=f"{describe_mount(key)} lacks its data, and no service mounts it",
-                    cause=f"its data {'may be' if is_host_folder(key) else 'is'} in {origin}",
+                    cause=cause,
                     command=f"deploy a file that mounts it, and then: {RESTORE_ALL}; to give that data up: "
                     f"zlayer volume release {shlex.quote(volume_name(key))}",
                     deployment=deployment,
@@ -202,3 +218,12 @@ class RecoveryPlans:
         """Return a node's name; empty: it was removed."""
         record = self._cache.find(self._tables.nodes, node or "").value
         return record.name if record is not None else ""
+
+
+def _describe_place(volume: PlannedVolume, *, is_read: bool) -> str:
+    """Return where a missing volume's data is. Unless all targets were read, a known backup may be outdated."""
+    if not volume.origin:
+        return "it has no backup or copy" if is_read else UNREAD
+    if volume.source == "backup" and not is_read:
+        return f"{UNREAD} that is newer than {volume.origin}"
+    return f"its data is in {volume.origin}"

@@ -1,12 +1,13 @@
 """Starts a service after a restore, unless one of its volumes still lacks data that a backup has."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.control import Admission
 from zlayer.control.admission.missing_data import list_missing
 from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.recovery_core import Holdings
 from zlayer.data.backups.recovery_plan_core import Offer, choose_offers
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import DataBackupError
@@ -22,11 +23,19 @@ def read_offers(
     backups: DataBackups, spec: Deployment, targets: Collection[str] | None = None, only: str = ""
 ) -> Mapping[str, Offer]:
     """Return `choose_offers` for a deployment. `targets`: None for all. `only`: the one service that may restore."""
-    holdings = [backups.holdings(spec.name, name) for name in spec.services if only in ("", name)]
+    services = [name for name in spec.services if only in ("", name)]
+    return choose_offers(read_holdings(backups, spec.name, services, targets))
+
+
+def read_holdings(
+    backups: DataBackups, deployment: str, services: Sequence[str], targets: Collection[str] | None
+) -> Sequence[Holdings]:
+    """Return what these targets have of each service. `targets`: None for all."""
+    holdings = [backups.holdings(deployment, name) for name in services]
     if targets is not None:
         leftovers = [one for own in holdings[:1] for one in own.leftovers if one.target in targets]
         holdings = [msgspec.structs.replace(own.at_targets(targets), leftovers=leftovers) for own in holdings]
-    return choose_offers(holdings)
+    return holdings
 
 
 class RestoredStarts:

@@ -105,9 +105,9 @@ class SharedVolumes:
         unchanged = {
             key[1] for key, one in volumes if key[0] == self._deployment.lower() and one.value.replaced_at < since
         }
-        offers = [self._offers[mount] for mount in spared - unchanged if mount in self._offers]
-        oldest = min(offers, key=lambda offer: offer.rank, default=None)
-        if oldest is None:
+        offers = {mount: self._offers[mount] for mount in spared - unchanged if mount in self._offers}
+        oldest = min(offers.values(), key=lambda offer: offer.rank, default=None)
+        if oldest is None or any(self._has_other_backup(mount, offer) for mount, offer in offers.items()):
             now = self._restores.parts.clock.now()
             none = DataBackup(id="", deployment=self._deployment, service=self._spec.name, method="files", made_at=now)
             return none, UNSAVED_VOLUMES if self._offers.keys().isdisjoint(self._mounts) else PRESENT_FILES
@@ -117,6 +117,14 @@ class SharedVolumes:
         return DataBackup(
             id="", deployment=self._deployment, service=oldest.spec.name, method="postgres", made_at=at
         ), ""
+
+    def _has_other_backup(self, mount: str, offer: Offer) -> bool:
+        """Return whether an operator has restored another backup into a volume than the offered one."""
+        key = self._deployment.lower(), mount
+        records = (stored.value for stored in self._cache.snapshot(self._tables.data_restores).values())
+        restores = (one for one in records if any(exchange.volume[:2] == key for exchange in one.exchanges))
+        last = max((one for one in restores if not one.is_loading), key=lambda one: one.at, default=None)
+        return last is not None and isinstance(offer.source, DataBackup) and last.backup != offer.source.id
 
     async def _restore_files(self, offer: Offer, backup: DataBackup, offers: Mapping[str, Offer]) -> None:
         best = {mount for mount, other in offers.items() if other == offer and self._is_missing(mount)}

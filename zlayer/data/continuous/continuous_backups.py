@@ -13,7 +13,8 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.backups.recovery_core import choose_recovery, choose_restore, find_emptied_at
+from zlayer.data.backups.recovery_core import choose_restore, find_emptied_at
+from zlayer.data.backups.recovery_plan_core import choose_own_source
 from zlayer.data.continuous.records_core import (
     note_proof,
     note_report,
@@ -79,7 +80,7 @@ class ContinuousBackups:
         readable = [
             name for (name,), one in self._cache.snapshot(self._tables.data_targets).items() if not one.value.problem
         ]
-        chosen = choose_recovery(holdings.at_targets(readable)) if lacks_data else choose_restore(holdings)
+        chosen = choose_own_source(holdings.at_targets(readable)) if lacks_data else choose_restore(holdings)
         return msgspec.structs.replace(
             self._backups.find_changes(deployment, service),
             emptied_at=0.0 if lacks_data else find_emptied_at(holdings),

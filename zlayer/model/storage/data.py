@@ -310,6 +310,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     committed_at: float = 0.0  # after a restore to a moment: the time of the last commit; 0: it preceded the base
     emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
     earlier_data: str = ""  # a value for `--at`: the last data from before the restored data began on an empty volume
+    earlier_commands: tuple[str, ...] = ()  # restore that data in this order, also from the backups of other services
 
 
 class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,7 +6,9 @@ from typing import Literal
 
 import msgspec
 
+from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.written_data import find_database
 
@@ -41,6 +43,30 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     steps: tuple[RecoveryStep, ...] = ()  # in their order
     warnings: tuple[str, ...] = ()
+
+
+class VolumeSource(msgspec.Struct, frozen=True, kw_only=True):
+    """The backup or moment with the newest data of a volume or bind mount."""
+
+    name: str  # as in `PlannedVolume`
+    origin: str  # as in `PlannedVolume`
+    at: float  # the time of its data, in Unix seconds
+    command: str  # restores it
+
+
+class RestoreChoice(msgspec.Struct, frozen=True, kw_only=True):
+    """What the restore of one service takes if it names no backup. All defaults: the service's own newest backup."""
+
+    # If the service lacks its data, the source of each volume; else only the newer backups of other services
+    sources: tuple[VolumeSource, ...] = ()
+    backup: DataBackup | None = None  # of another service, or of a former name, which is restored instead
+    problem: str = ""  # why the restore is refused: it would hide the newest data of a volume that lacks it
+    fix: str = ""
+
+    def check(self, service: str) -> None:
+        """Raise ConflictError if the restore of DEPLOYMENT/SERVICE is refused."""
+        if self.problem:
+            raise ConflictError(f"{service} was not restored", why=self.problem, fix=self.fix)
 
 
 def order_services(spec: Deployment, names: Iterable[str]) -> list[Service]:
