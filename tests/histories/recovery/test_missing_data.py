@@ -17,6 +17,7 @@ from histories.routes import call_route
 from histories.rules import ViolationError
 from histories.simulated_nodes import Folder
 from histories.simulated_server import DATA
+from zlayer.cli.app.job import print_data_wait
 from zlayer.control.admission.missing_data import list_missing
 from zlayer.errors import ConflictError, LossNotConfirmedError
 from zlayer.model.deployment import Deployment
@@ -280,6 +281,15 @@ def test_a_later_deploy_replaces_a_run_that_waits_for_data(volume: str) -> None:
         await restore_all(site)
         await asyncio.sleep(PAUSE_S)
         assert [one.value.state for one in await site.tables.runs.all()][1:] == ["cancelled", "succeeded"]
+
+    play(steps, app=("report",))
+
+
+def test_a_new_run_names_the_volume_that_it_waits_for(capsys: pytest.CaptureFixture[str]) -> None:
+    async def steps(story: Story) -> None:
+        site = await lose_server(story)
+        print_data_wait((await site.control.run("job run shop/report")).content)
+        assert "waits until volume shop/reports has its data: zlayer restore --all" in capsys.readouterr().err
 
     play(steps, app=("report",))
 

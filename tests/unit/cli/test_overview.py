@@ -39,6 +39,11 @@ def test_a_failed_check_of_the_node_is_a_problem() -> None:
     ]
 
 
+def test_backups_that_are_neither_good_nor_a_problem_are_explained() -> None:
+    now = cluster_state(deployment())._replace(data=DataSummary(good=1, total=4))
+    assert "1 of 4 good; the others have no checked backup" in render_summary(now, [], 0, [], lambda _: "")
+
+
 def test_a_failed_proof_of_a_backup_is_a_problem() -> None:
     now = cluster_state(deployment())._replace(data=DataSummary(good=0, total=1, problems=(UNPROVEN,)))
     assert render_overview(now, now).startswith("node-1: 1 problem;")

@@ -4,6 +4,7 @@ from urllib.parse import quote
 
 import click
 
+from zlayer.cli.app.job import print_data_wait
 from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import (
@@ -81,7 +82,9 @@ def trigger(service: Target) -> None:
     Example:
       zlayer cron trigger my-app/cleanup
     """
-    click.echo(connect().send("POST", _path(service, "/trigger"), {}, RunDetails).id)
+    run = connect().send("POST", _path(service, "/trigger"), {}, RunDetails)
+    click.echo(run.id)
+    print_data_wait(run)
 
 
 def cron_table(data: list[CronDetails]) -> Rows:

@@ -26,6 +26,7 @@ from zlayer.config import ApiLimits
 from zlayer.errors import RuntimeFailedError, TimedOutError, UnreachableError
 from zlayer.model.allocation import RunCommand
 from zlayer.model.job_api import JobDetails, RunDetails, TriggerRequest
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
 
 PATH = "/api/v1/jobs"
 START_TIMEOUT_S = 600.0  # for the pull of a large image
@@ -69,9 +70,11 @@ def run_job(service: Target, args: tuple[str, ...], wait: bool, timeout: float |
     run = start_run(client, service, command)
     if not wait:
         click.echo(run.id)
+        print_data_wait(run)
         return 0
     with continues_after_interrupt(run.id, f"zlayer job cancel {run.id.replace('.', '/')}"):
         click.echo(run.id, err=True)
+        print_data_wait(run)
         return print_run(client, run, timeout)
 
 
@@ -162,6 +165,12 @@ def start_run(client: ApiClient, service: Target, command: RunCommand | None = N
                 raise
             away_since = away_since or now
             time.sleep(RETRY_PAUSE_S)
+
+
+def print_data_wait(run: RunDetails) -> None:
+    """Print a note if a new run cannot start before a restore."""
+    if run.message.endswith(RESTORE_ALL):
+        click.echo(printable(f"{run.id} {run.message}"), err=True)
 
 
 def wait_for_start(client: ApiClient, run: RunDetails) -> None:

@@ -92,6 +92,8 @@ def format_data_summary(data: DataSummary) -> str:
         return f"{text}; {data.message}"
     if data.unprotected and not data.problems:
         text += f"; not backed up: {first_names(data.unprotected)}. Add `backup: {{}}` to the deployment file"
+    if data.good < data.total and not (data.problems or data.unprotected):
+        text += "; the others have no checked backup of their present data yet"
     return text
 
 

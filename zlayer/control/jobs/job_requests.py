@@ -8,6 +8,7 @@ import msgspec
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock, WallClock
 from zlayer.config import Config
+from zlayer.control.admission.missing_data import list_missing
 from zlayer.control.changes import Change, ChangeWriter, StoredState
 from zlayer.control.jobs.cron import why_run_refused
 from zlayer.control.jobs.cron_core import schedule_problem
@@ -24,6 +25,7 @@ from zlayer.model.deployment import PRODUCTION, Service
 from zlayer.model.job_api import CronDetails, JobDetails, RunDetails
 from zlayer.model.jobs import JobRecord, RunRecord, has_runs
 from zlayer.model.records import Decision, DeploymentRecord
+from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
 from zlayer.store import Found, Record, Tables, WatchCache, run_key, service_key, views_of
 
 _Containers: TypeAlias = dict[str, list[AllocationView]]  # containers by the name of their run
@@ -325,6 +327,9 @@ class JobRequests:
             ]
             message = why_not_ready(waiting[0], stats) if waiting else ""
         started = [view.status.started_at for view in containers if view.status is not None and view.status.started_at]
+        missing = select_mounted(service, list_missing(self._cache, self._tables, run.deployment))
+        if missing and not (started or run.is_over or run.ending):
+            message = f"waits until {describe_mount(missing[0])} has its data: {RESTORE_ALL}"
         return RunDetails(
             id=run.name,
             execution_id=run.name,

@@ -14,6 +14,7 @@ from rig.node.dataplane.tls import Authority, pem_file
 from zlayer.base.firewall_ports import ClosedPorts, describe_closed_ports
 from zlayer.cli.ship.site_check import site_warnings
 from zlayer.model.api import EndpointView, ServiceDetails
+from zlayer.model.storage.missing_data_core import waiting_scale
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -39,12 +40,12 @@ def serving(context: ssl.SSLContext | None = None):
         thread.join()
 
 
-def warnings(url: str, port: int, firewall: str = "") -> str:
+def warnings(url: str, port: int, firewall: str = "", **fields: object) -> str:
     endpoint = EndpointView(
         name="a", protocol="http", port=1, expose="public", url=url, public_address=f"127.0.0.1:{port}"
     )
     service = ServiceDetails(
-        name="web", deployment="shop", status="ready", replicas=1, desired_replicas=1, endpoints=(endpoint,)
+        name="web", deployment="shop", status="ready", replicas=1, desired_replicas=1, endpoints=(endpoint,), **fields
     )
     node = SimpleNamespace(checks={"public ports": firewall})
     return "".join(site_warnings(SimpleNamespace(is_remote=False, get=lambda *_: node), [service]))
@@ -54,6 +55,12 @@ def warnings(url: str, port: int, firewall: str = "") -> str:
 def test_a_site_that_answers_has_no_warning(status: int) -> None:
     with serving() as port:
         assert warnings(f"http://shop.test/{status}", port) == ""
+
+
+def test_a_service_that_waits_for_its_data_is_advised_the_recovery() -> None:
+    with serving() as port:
+        warning = warnings("http://shop.test/503", port, scale=waiting_scale(None, 0.0))
+    assert warning.endswith("answers 503, because web waits for its data. Try: zlayer restore --all")
 
 
 def test_a_refused_host_is_explained() -> None:
