@@ -12,7 +12,7 @@ from zlayer.base.files import unescape_mount_path
 from zlayer.errors import DiskMissingError
 
 MOUNTS, PLANNED = Path("/proc/self/mountinfo"), Path("/etc/fstab")
-WAITS_FOR = "waiting for the disk of"  # other modules recognize this error by these words in a replica's message
+WAITS_FOR = "waiting for the disk of"  # earlier releases recognize this error by these words in a replica's message
 OVERLAY_FIX = "put the data folder on ext4, XFS or Btrfs: `--data-dir`, or a volume if zlayer runs in a container"
 ANSWER_S = 5.0  # a working file server answers within milliseconds
 KILL_S = 1.0

@@ -22,6 +22,7 @@ from zlayer.model.api import (
     ServiceDetails,
     Verdict,
 )
+from zlayer.model.former_messages_core import without_advice
 from zlayer.model.verdict_core import is_held_job, judge_revision, judge_service
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
@@ -297,7 +298,9 @@ def _failure(
     if state is None:
         return TimedOutError(f"{name} is not ready after {took_s:.0f} s", why="the node reported no state", fix=fix)
     deployment = state.deployment
-    why = deployment.rolled_back_because or _name_job(deployment.message, state)
+    why = without_advice(deployment.rolled_back_because or _name_job(deployment.message, state), deployment.fix)
+    if deployment.fix and revision in (deployment.revision, deployment.rolled_back_from):
+        fix = f"{deployment.fix}; for more: {fix}"
     if deployment.revision > revision:
         if deployment.rolled_back_from is not None:
             why = why or f"rolled back to what ran before revision {revision}"
@@ -307,7 +310,7 @@ def _failure(
         what = f"{name} revision {revision} is not deployed"
         return DeployFailedError(what if deployment.restores is None else what + restored, why=why, fix=fix)
     if deployment.status == "deleting":
-        return DeployFailedError(f"{name} was deleted meanwhile", fix=fix)
+        return DeployFailedError(f"{name} was deleted meanwhile", fix=f"zlayer why {name}")
     if _is_unserved(state) and not has_timeout:
         return DeployFailedError(f"{name} revision {revision} runs, but is not served", why=why, fix=fix)
     waiting = next((service for service in state.services if service.awaits_decision), None)
@@ -322,5 +325,5 @@ def _failure(
     replica = replica_to_check(state)
     if replica is not None:
         undo = f"; to go back to the revision before: zlayer rollout undo {name}" if revision > 1 else ""
-        fix = f"zlayer logs {name}/{service_of(replica)}{undo}"
+        fix = f"{deployment.fix or f'zlayer logs {name}/{service_of(replica)}'}{undo}"
     return TimedOutError(f"{name} is not ready after {took_s:.0f} s", why=why, fix=fix)

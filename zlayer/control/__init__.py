@@ -7,6 +7,7 @@ from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.preview import describe_undo
 from zlayer.control.admission.previews_core import policy_warnings
 from zlayer.control.admission.promotion_core import Promotion, plan_promotion
+from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.control.jobs.job_requests import JobRequests
 from zlayer.control.loops import run_controllers
 from zlayer.control.nodes.cluster_nodes import ClusterNodes
@@ -19,7 +20,6 @@ from zlayer.control.status.decisions import Decisions
 from zlayer.control.status.error_line_core import find_error_line
 from zlayer.control.status.status import Deployments
 from zlayer.control.status.status_core import (
-    ObservedDeployment,
     describe_deployment,
     describe_replica,
     describe_revisions,

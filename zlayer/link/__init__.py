@@ -2,7 +2,7 @@
 
 from zlayer.link.connection import Credentials
 from zlayer.link.forwarded_calls import LocalNode
-from zlayer.link.link_server import LinkServer, Members
+from zlayer.link.link_server import LinkServer, Members, is_own_removal
 from zlayer.link.nodes import Nodes
 from zlayer.link.order_acceptance_core import FollowedState
 from zlayer.link.relay import Relay
@@ -19,4 +19,5 @@ __all__ = [
     "Members",
     "Nodes",
     "Relay",
+    "is_own_removal",
 ]

@@ -65,6 +65,8 @@ if TYPE_CHECKING:
 else:
     from zlayer.link.connection import grpc
 
+_REMOVED = "this node was removed from the cluster"
+
 log = logging.getLogger(__name__)
 
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
@@ -335,7 +337,7 @@ class LinkServer:
             raise ForbiddenError("this certificate belongs to no node of this cluster", fix="zlayer join TOKEN")
         if self._members.find(node) is None:
             raise ForbiddenError(
-                "this node was removed from the cluster",
+                _REMOVED,
                 where=node,
                 fix="stop zlayer serve here, then: zlayer join TOKEN",
             )
@@ -377,6 +379,12 @@ def _decode_request(data: bytes, message_type: Any) -> Any:
         raise InvalidError(
             "a node's message cannot be decoded", why=str(exc), fix="run the same version everywhere"
         ) from exc
+
+
+def is_own_removal(error: ZlayerError) -> bool:
+    """Return whether a server has refused a call because the calling node was removed. That says nothing about the
+    subject of the call, so a leader in its last seconds must not store it."""
+    return error.what == _REMOVED
 
 
 async def _abort(context: Context, exc: ZlayerError) -> None:

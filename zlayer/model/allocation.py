@@ -9,6 +9,7 @@ from typing import Literal
 
 import msgspec
 
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Health, Service
 from zlayer.model.exits import EndCause, ExitRecord
 from zlayer.model.ids import AllocationId, NodeId, replica_name
@@ -117,6 +118,7 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
     is_too_large: bool = False  # the replica does not fit any known node, not even an empty one
     killed_at: tuple[float, ...] = ()  # the last three times that it was killed, or crashed after it had started
     expected_ports: tuple[int, ...] = ()  # `AllocationView.ports` of the service's newest replica before this one
+    unplaced_reason: Reason | None = None  # None: `unplaced` is empty, or of a release up to 0.5.0
 
     @property
     def name(self) -> str:
@@ -205,6 +207,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # With `like_docker`: TCP ports on which the node has seen the replica listen; None: not known yet
     ports: tuple[int, ...] | None = None
     is_grace_ending: bool = False  # the replica is still stopping, `Stop.streams_s` after its signal
+    reason: Reason | None = None  # of `message`; None: the node runs a release up to 0.5.0
 
     @property
     def order(self) -> tuple[int, int]:

@@ -9,6 +9,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 
 from zlayer.model.cluster_api import NodeRole
+from zlayer.model.conditions import Condition
 from zlayer.model.edge.cache import CacheView
 from zlayer.model.exits import ExitRecord
 from zlayer.model.origins import Origins
@@ -367,6 +368,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()  # only in the answer to a restart
     database: str = ""  # the engine, if the service is a database server: postgres, mysql, mongodb or redis
     unbound: str = ""  # ADDRESS:PORT, if `message` reports that a node cannot listen there
+    conditions: tuple[Condition, ...] = ()  # what is notable about the service, the worst first
 
 
 class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
@@ -393,6 +395,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     environment: str = ""
     branch: str = ""  # the branch of a preview, spelt as in the preview's name
     expires_at: float | None = None  # when a preview is removed, unless it gets another revision
+    fix: str = ""  # what to do about the failed revision, or about the worst condition of a service
     note: str = ""  # of the deploy that the current revision stems from, such as a git commit
     is_asleep: bool = False  # it is ready, and nothing runs until the next request
     taken: str = ""  # with `images_from`: the services whose images the request has taken, and from which revision

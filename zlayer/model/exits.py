@@ -8,6 +8,8 @@ from typing import Literal
 
 import msgspec
 
+from zlayer.model.conditions import Reason
+
 INIT_STEP = "init step"  # starts the reason of an exit with the cause `init`
 
 EndCause = Literal["", "ended", "stopped", "never-started", "init", "gone", "cut-off", "shut-down"]
@@ -28,3 +30,4 @@ class ExitRecord(msgspec.Struct, frozen=True, kw_only=True):
     at: float = 0.0
     cause: EndCause = ""
     temporary: bool = True  # False: further attempts will fail the same way until a user changes something
+    meaning: Reason | None = None  # of `reason`, if the attempt never started; None also from releases up to 0.5.0

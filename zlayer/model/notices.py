@@ -67,6 +67,9 @@ class OpenProblem(msgspec.Struct, frozen=True, kw_only=True):
     notified: dict[str, Notified] = {}  # by the target's ID
     later_kind: str = ""  # the real kind, if it is no `ProblemKind`
     severity: Severity = "error"
+    fix: str = ""  # see `ProblemView`, as for the next one
+    concurrent: str = ""
+    keeps_entry: bool = False  # with `part_of`: it causes no message, but is an entry in those that are sent
 
     @property
     def real_kind(self) -> str:

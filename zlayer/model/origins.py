@@ -66,6 +66,7 @@ class Sender(msgspec.Struct, frozen=True, kw_only=True):
     began_at: float  # Unix seconds, by a server's clock
     by: str = ""
     note: str = ""
+    file: str = ""  # the deployment file or compose file, as the sender has named it; empty: not known
 
 
 class OriginsView(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,6 +26,30 @@ class ProblemView(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of the services that it affects
     since: float = 0.0
     solved_at: float | None = None  # null: it exists now
+    fix: str = ""  # the advice that `zlayer why` gives, if `command` only shows more
+    condition: str = ""  # the kind of the service's condition that the problem reports; empty: none
+    concurrent: str = ""  # what is down at the same time and may be the cause, as a sentence without a full stop
+    part_of: str = ""  # KIND/SUBJECT of the listed problem that is, or may be, the cause
+
+    @property
+    def id(self) -> str:
+        """KIND/SUBJECT."""
+        return f"{self.kind}/{self.subject}"
+
+    @property
+    def headline(self) -> str:
+        """The summary, after what may be its cause."""
+        return name_cause_first(self.concurrent, self.summary)
+
+    @property
+    def advice(self) -> str:
+        """What to do next."""
+        return self.fix or self.command
+
+
+def name_cause_first(concurrent: str, summary: str) -> str:
+    """Return one sentence about an effect and its probable cause, for which there is no proof."""
+    return f"{concurrent}; at the same time, {summary}" if concurrent else summary
 
 
 class ProblemList(msgspec.Struct, frozen=True, kw_only=True):

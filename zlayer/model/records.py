@@ -6,6 +6,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.model.allocation import Allocation
+from zlayer.model.conditions import Reason
 from zlayer.model.decision import Decision, Level, StepTime
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.http_rules import Maintenance
@@ -56,6 +57,7 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Databases whose data may have another login than `spec`, each with why it has refused; empty: it has not yet. New
     # replicas of their clients wait.
     unset_logins: dict[str, str] = {}
+    rolled_back_reason: Reason | None = None  # None also in records of releases up to 0.5.0
 
     def expires_at(self, production: "DeploymentRecord | None") -> float:
         """Return when this preview is removed. `production`: the record of its app, if that exists."""
@@ -79,6 +81,7 @@ class SiteCheck(msgspec.Struct, frozen=True, kw_only=True):
     before: int  # its status
     failure: str = ""  # for users; empty: not judged yet
     may_roll_back: bool = True
+    fix: str = ""  # the advice in `failure`
 
 
 class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,6 +104,11 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Hashes of a caller and what it has agreed to, the newest last. Each revision takes those of the one before
     consents: tuple[str, ...] = ()
     sites: dict[str, SiteCheck] = {}  # by service, whose rollout does not finish until its entry is removed
+
+    @property
+    def file(self) -> str:
+        """The file from which the revision stems, as its sender has named it; empty: not known."""
+        return self.sender.file if self.sender is not None else ""
 
     @property
     def is_way_back(self) -> bool:
@@ -192,6 +200,7 @@ class RolloutRecord(msgspec.Struct, frozen=True, kw_only=True):
     paused_at: float | None = None  # when an operator paused the rollout; no old replica is replaced meanwhile
     # The newest revision in which a replica with data was ready, and so may have converted the data; 0: none
     data_revision: int = 0
+    reason: Reason | None = None  # of `message` when the rollout has failed; None also up to release 0.5.0
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):

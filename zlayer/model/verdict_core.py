@@ -6,8 +6,10 @@ functions.
 
 from collections.abc import Iterator, Sequence
 
+from zlayer.model.advice_core import Place, advise, find_fix
 from zlayer.model.api import DeploymentDetails, ReplicaView, ServiceDetails, Verdict
-from zlayer.model.storage.missing_data_core import advise_restore, waits_for_data
+from zlayer.model.former_messages_core import without_advice
+from zlayer.model.storage.missing_data_core import waits_for_data
 
 _GOOD = Verdict(state="good")
 
@@ -19,7 +21,8 @@ def judge_revision(deployment: DeploymentDetails, verdicts: Sequence[Verdict]) -
         return Verdict(state="failed", summary=f"{name} is being deleted")
     if deployment.status == "rolled-back":
         summary = f"{name} revision {deployment.rolled_back_from or deployment.revision} failed, and was rolled back"
-        return Verdict(state="failed", summary=summary, cause=deployment.message, fix=f"zlayer why {name}")
+        fix = deployment.fix or f"zlayer why {name}"
+        return Verdict(state="failed", summary=summary, cause=without_advice(deployment.message, fix), fix=fix)
     return min(verdicts, key=_rank, default=_GOOD)
 
 
@@ -38,43 +41,41 @@ def _rank(verdict: Verdict) -> tuple[int, bool]:
 
 
 def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
-    place, revision = f"{service.deployment}/{service.name}", f"{service.deployment} revision {service.revision}"
+    place = Place(deployment=service.deployment, name=service.name, revision=service.revision)
+    revision = f"{service.deployment} revision {service.revision}"
+    # A server of an earlier release sends no conditions
+    fix = find_fix(one for one in service.conditions if one.severity != "note") or f"zlayer why {place.service}"
+    cause = without_advice(service.message, fix)
     if service.scale is not None and waits_for_data(service.scale):
         yield Verdict(
             state="failed",
             summary=f"{revision} is deployed, but {service.name} stays stopped",
             cause=f"it was {service.scale.reason}",
-            fix=advise_restore(place),
+            fix=advise("missing-data", place),
         )
     if service.status == "failed":
-        yield Verdict(state="failed", summary=f"{revision} failed", cause=service.message, fix=f"zlayer why {place}")
+        yield Verdict(state="failed", summary=f"{revision} failed", cause=cause, fix=fix)
     for replica in service.instances:
         if replica.desired == "running" and not (replica.is_draining or replica.is_completed):
-            yield from _judge_replica(service, replica)
+            yield from _judge_replica(service, replica, place)
     if service.status not in ("ready", "stopped", "rolled-back"):
-        summary = f"{place} is {service.status}"
-        yield Verdict(state="waiting", summary=summary, cause=service.message, fix=f"zlayer why {place}")
+        yield Verdict(state="waiting", summary=f"{place.service} is {service.status}", cause=cause, fix=fix)
 
 
-def _judge_replica(service: ServiceDetails, replica: ReplicaView) -> Iterator[Verdict]:
-    name = service.deployment
-    revision, logs = f"{name} revision {service.revision}", f"zlayer logs {name}/{service.name}"
+def _judge_replica(service: ServiceDetails, replica: ReplicaView, place: Place) -> Iterator[Verdict]:
+    revision = f"{service.deployment} revision {service.revision}"
     has_exited = replica.phase == "stopped" or (replica.restarts > 0 and not replica.is_ready)
     if replica.answer_error:
-        undo = f"to go back: zlayer rollout undo {name}; " if service.revision > 1 else ""
-        yield Verdict(
-            state="failed",
-            summary=f"{revision} runs, but {service.name} answers with an error",
-            cause=replica.answer_error,
-            fix=f"{logs}; {undo}if that answer is intended, write `health: {{first_request: false}}` in the service",
-        )
+        summary = f"{revision} runs, but {service.name} answers with an error"
+        yield Verdict(state="failed", summary=summary, cause=replica.answer_error, fix=advise("answers-error", place))
     elif service.status == "degraded" and replica.revision == service.revision and has_exited:
         summary = f"{revision} ran, but {service.name} exited after its first answer"
-        yield Verdict(state="failed", summary=summary, cause=replica.exit_reason, fix=logs)
+        fix = find_fix(service.conditions) or f"zlayer logs {place.service}"
+        yield Verdict(state="failed", summary=summary, cause=without_advice(replica.exit_reason, fix), fix=fix)
     elif replica.is_unconfirmed and replica.health == "healthy" and not replica.is_asleep:
         yield Verdict(
             state="waiting",
             summary=f"{revision} runs, but {service.name} has not answered its second request yet",
-            fix=f"{logs}; to wait longer: zlayer rollout status {name}",
+            fix=advise("unanswered", place),
             is_overdue=replica.is_answer_overdue,
         )

@@ -56,3 +56,4 @@ class WhyView(msgspec.Struct, frozen=True, kw_only=True):
     log_allocation: str = ""  # allocation that wrote the log, if the replica has a newer allocation by now; else empty
     log: tuple[str, ...] = ()  # the last lines of the replica's log
     error_line: str = ""  # the line near the log's end that states an exception or a fatal error, without its time
+    allocation: str = ""  # of the replica `log_of`, whose predecessors had the same name

@@ -166,10 +166,10 @@ class Hurry:
     async def _follow_status(self) -> None:
         problems = self._site.control.problems.list().problems
         for problem in [one for one in problems if one.kind == "service"][:1]:
-            if problem.command.startswith("zlayer why"):
+            if problem.advice.startswith("zlayer why"):
                 await self._follow_why(problem.subject)
             else:
-                await self._follow(problem.command, problem.subject)
+                await self._follow(problem.advice, problem.subject)
 
     async def _follow_why(self, service: str) -> None:
         await self._follow((await self._site.control.why.explain(service)).fix, service)

@@ -75,7 +75,7 @@ def test_the_advice_for_a_removed_node_restores_the_backup() -> None:
 @pytest.mark.parametrize("steps", FIRST_ROWS, ids=" ".join)
 def test_the_search_finds_an_empty_start_without_the_marks(monkeypatch: pytest.MonkeyPatch, steps: list[str]) -> None:
     monkeypatch.setattr("zlayer.data.state.adapt_state._mark_missing", lambda *_, **__: asyncio.sleep(0, []))
-    monkeypatch.setattr("zlayer.control.status.why_core.waits_for_data", lambda _: False)
+    monkeypatch.setattr("zlayer.control.diagnosis.service_core.waits_for_data", lambda _: False)
     with pytest.raises(ViolationError, match="runs without the rows"):
         play(lambda story: story.hurried_recovery(steps))
 

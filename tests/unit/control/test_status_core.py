@@ -2,12 +2,13 @@ import msgspec
 import pytest
 
 from zlayer.config import Config
+from zlayer.control.diagnosis.listeners_core import find_unserved
+from zlayer.control.diagnosis.observed_core import Survey
 from zlayer.control.status.status_core import (
     ObservedDeployment,
     describe_deployment,
     describe_service,
     summarize_deployment,
-    unserved,
 )
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.api import ScaleView, TargetView
@@ -171,8 +172,12 @@ def test_an_address_of_a_single_node_may_be_unbound_on_the_others() -> None:
     record = DeploymentRecord(spec=spec, revision=1, created_at=0.0, updated_at=0.0)
     absent = (("192.0.2.7", 15432, "Cannot assign requested address"),)
     nodes = [NodeStats(node=NodeId(name), at=NOW, unbound=found) for name, found in (("a", absent), ("b", ()))]
-    assert unserved(observed(record=record, stats=tuple(nodes)), "web", Config()) == ""
-    assert "cannot listen on 192.0.2.7" in unserved(observed(record=record, stats=(nodes[0],)), "web", Config())
+    both, one = (
+        Survey(observed=observed(record=record, stats=stats), now=0.0, config=Config())
+        for stats in (tuple(nodes), (nodes[0],))
+    )
+    assert find_unserved(both, "web") is None
+    assert "cannot listen on 192.0.2.7" in find_unserved(one, "web").cause
 
 
 def test_an_endpoint_with_only_wildcard_hosts_is_shown_with_one_of_them() -> None:

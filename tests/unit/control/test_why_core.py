@@ -5,9 +5,10 @@ import pytest
 
 from zlayer.base.units import format_duration
 from zlayer.config import Config
-from zlayer.control.status.status_core import ObservedDeployment, describe_service
+from zlayer.control.diagnosis.observed_core import Inspection, ObservedDeployment, Survey
+from zlayer.control.status.status_core import describe_service
 from zlayer.control.status.why_core import Evidence, explain_deployment, explain_replica, explain_service
-from zlayer.control.status.why_replica_core import Context, newest_of
+from zlayer.control.status.why_replica_core import newest_of
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import (
     Dependency,
@@ -17,6 +18,7 @@ from zlayer.model.deployment import (
     Health,
     ImageSpec,
     Placement,
+    Resources,
     Service,
     TcpCheck,
 )
@@ -60,25 +62,25 @@ def replica(number: int = 1, status: dict[str, object] | None = None, **more: ob
 def known(*views: AllocationView, wanted: int = 2, by: str = "spec", **more: object) -> Evidence:
     record = more.pop("record", RECORD)
     rollout = more.pop("rollout", RolloutRecord(revision=2, state="done", started_at=5.0, progress_at=30.0))
-    context = Context(
-        nodes={NODE: more.pop("machine", MACHINE)},  # type: ignore[dict-item]
-        stats=(NodeStats(node=NODE, at=NOW, routing_revision=9),),
-        decisions=(),
+    inspection = Inspection(
         newest=newest_of(more.pop("decisions", ())),  # type: ignore[arg-type]
         listening=more.pop("listening", {}),  # type: ignore[arg-type]
-        now=NOW,
-        config=Config(http_port=8080),
     )
     observed = ObservedDeployment(
         record=record,  # type: ignore[arg-type]
         scales={"web": ScaleRecord(wanted=wanted, by=by, reason="zlayer stop", at=900.0)},  # type: ignore[arg-type]
         rollouts={"web": rollout},  # type: ignore[dict-item]
         views={"web": views},
-        stats=context.stats,
-        nodes=context.nodes,
+        stats=(NodeStats(node=NODE, at=NOW, routing_revision=9),),
+        nodes={NODE: more.pop("machine", MACHINE)},  # type: ignore[dict-item]
+        pauses=more.pop("pauses", {}),  # type: ignore[arg-type]
     )
-    fields = {"services": {}, "pauses": {}, "certificates": ()} | more
-    return Evidence(observed=observed, context=context, **fields)  # type: ignore[arg-type]
+    return Evidence(survey=Survey(observed=observed, now=NOW, config=Config(http_port=8080), inspection=inspection))
+
+
+def with_records(evidence: Evidence, **fields: object) -> Evidence:
+    observed = msgspec.structs.replace(evidence.observed, **fields)
+    return Evidence(survey=msgspec.structs.replace(evidence.survey, observed=observed))
 
 
 def ended(reason: str, cause: str = "ended", **more: object) -> dict[str, object]:
@@ -94,7 +96,7 @@ def test_timeouts_of_a_ready_service_are_named_with_their_field() -> None:
     counted = tuple(AllocationTraffic(id=AllocationId(name), requests=9, timeouts=2) for name in ("a1", "a2", "other"))
     stats = NodeStats(node=NODE, at=NOW, routing_revision=9, traffic=Traffic(at=NOW, generation=1, allocations=counted))
     evidence = known(replica(1), replica(2))
-    evidence = msgspec.structs.replace(evidence, context=msgspec.structs.replace(evidence.context, stats=(stats,)))
+    evidence = with_records(evidence, stats=(stats,))
     [text] = [one.text for one in explain_service(evidence, "web").facts if one.name == "timeouts"]
     assert text.endswith("in time: 4. If they need longer, raise `timeouts.request`")
 
@@ -108,8 +110,7 @@ def test_a_ready_service_has_no_fix() -> None:
 def test_nodes_that_cannot_reach_a_replica_are_named_with_the_port_to_open() -> None:
     away = NodeStats(node=NodeId("n2"), name="home-2", at=NOW, routing_revision=9, unreached=(NODE,))
     found = known(replica(1), replica(2))
-    context = msgspec.structs.replace(found.context, stats=(*found.context.stats, away))
-    view = explain_service(msgspec.structs.replace(found, context=context), "web")
+    view = explain_service(with_records(found, stats=(*found.observed.stats, away)), "web")
     assert view.state == "note"
     assert view.cause == "shop/web/1 gets no requests from home-2"
     assert "51420" in view.fix
@@ -128,9 +129,11 @@ def test_a_failed_start_differs_from_a_program_that_crashed() -> None:
 def test_a_crash_loop_is_reported_while_the_next_attempt_has_just_started() -> None:
     last = ExitRecord(code=137, oom_killed=True, reason="out of memory: limit 16Mi", at=990.0, cause="ended")
     again = replica(1, {"attempt": 4, "started_at": 998.0, "last_exit": last}, attempt=4, failures=3)
-    view = explain_service(known(again), "web")
+    limited = msgspec.structs.replace(WEB, resources=Resources(memory_bytes=16 << 20))
+    record = msgspec.structs.replace(RECORD, spec=Deployment(name="shop", services={"web": limited}))
+    view = explain_service(known(again, record=record), "web")
     assert view.cause == "shop/web/1 crashed 3 times: out of memory: limit 16Mi"
-    assert "resources.memory" in view.fix
+    assert "raise `resources.memory`" in view.fix
     settled = replica(1, {"attempt": 4, "started_at": 900.0, "last_exit": last}, attempt=4, failures=3)
     assert explain_service(known(settled), "web").state == "note"
 
@@ -250,10 +253,7 @@ def test_a_sleeping_service_is_no_problem() -> None:
     assert (asleep.state, asleep.cause) == ("note", "shop/web/1 is asleep for 60 s; a request wakes it")
     stopped = known(wanted=0, by="demand")
     scale = msgspec.structs.replace(stopped.observed.scales["web"], wakes_to=1)
-    stopped = msgspec.structs.replace(
-        stopped, observed=msgspec.structs.replace(stopped.observed, scales={"web": scale})
-    )
-    view = explain_service(stopped, "web")
+    view = explain_service(with_records(stopped, scales={"web": scale}), "web")
     assert state_and_fix(view) == ("note", "")
     assert view.cause.endswith("a request starts it")
 
@@ -296,18 +296,18 @@ def test_after_a_roll_back_the_service_that_failed_comes_first_with_its_output()
     found = known(replica(1), replica(2), crashed, record=record)
     broken = msgspec.structs.replace(WEB, image=ImageSpec(name="web:2"))
     back = msgspec.structs.replace(found.observed.rollouts["web"], state="rolled-back")
-    observed = msgspec.structs.replace(
-        found.observed,
+    found = with_records(
+        found,
         failed={"cache": cache, "web": broken},
         rollouts={"web": back, "cache": back},
         scales=dict.fromkeys(declared, found.observed.scales["web"]),
         views={"web": (replica(1), replica(2), crashed), "cache": (replica(4, replica=1), replica(5, replica=2))},
     )
-    view = explain_deployment(msgspec.structs.replace(found, observed=observed))
+    view = explain_deployment(found)
     assert [(one.name, one.state) for one in view.facts] == [("web", "note"), ("cache", "ok")]
     assert view.cause.endswith("because revision 1 failed: shop.web.1 was not ready within 300 s: exited with code 1")
     assert (view.log_of, view.log_allocation) == ("shop/web/1", "a3")
-    states = [describe_service(observed, name, NOW, found.context.config).status for name in ("web", "cache")]
+    states = [describe_service(found.observed, name, NOW, found.survey.config).status for name in ("web", "cache")]
     assert states == ["rolled-back", "ready"]
 
 

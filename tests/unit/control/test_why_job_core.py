@@ -2,9 +2,12 @@
 
 import pytest
 
-from zlayer.control.status.why_job_core import job_facts
-from zlayer.model.deployment import ImageSpec, Service
+from zlayer.config import Config
+from zlayer.control.diagnosis.observed_core import Inspection, ObservedDeployment, Survey
+from zlayer.control.status.why_core import Evidence, explain_service
+from zlayer.model.deployment import Deployment, ImageSpec, Service
 from zlayer.model.jobs import JobRecord, RunRecord, RunState
+from zlayer.model.records import DeploymentRecord
 from zlayer.model.why import WhyFact
 
 JOB = Service(name="migrate", rtype="job", image=ImageSpec(name="m"))
@@ -18,8 +21,19 @@ def run(state: RunState, message: str = "") -> RunRecord:
     )  # fmt: skip
 
 
+def facts_of(service: Service, *runs: RunRecord, job: JobRecord | None = None) -> tuple[WhyFact, ...]:
+    spec = Deployment(name="shop", services={service.name: service})
+    observed = ObservedDeployment(
+        record=DeploymentRecord(spec=spec, revision=1, created_at=0.0, updated_at=0.0),
+        jobs={} if job is None else {service.name: job},
+        runs={service.name: runs},
+    )
+    survey = Survey(observed=observed, now=110.0, config=Config(), inspection=Inspection())
+    return explain_service(Evidence(survey=survey), service.name).facts[1:]
+
+
 def newest(service: Service, *runs: RunRecord, job: JobRecord | None = None) -> WhyFact:
-    return list(job_facts("shop/migrate", service, job, runs, 110.0))[-1]
+    return facts_of(service, *runs, job=job)[-1]
 
 
 @pytest.mark.parametrize(
@@ -37,7 +51,7 @@ def test_a_job_is_explained_by_its_newest_run(state: RunState, message: str, sai
 
 
 def test_a_disabled_cron_names_the_command_that_enables_it() -> None:
-    facts = list(job_facts("shop/clean", CRON, JobRecord(is_enabled=False), (), 110.0))
+    facts = facts_of(CRON, job=JobRecord(is_enabled=False))
     assert (facts[0].state, facts[0].fix) == ("off", "zlayer cron enable shop/clean")
 
 

@@ -32,6 +32,7 @@ from zlayer.control.admission.edits_core import inherit_settings, list_same_imag
 from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
+from zlayer.model.deploy_command_core import name_file
 from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
 from zlayer.model.origins import Origins, OriginsView, short_hash
 from zlayer.model.plan import Loss, SecretChange
@@ -116,6 +117,7 @@ async def check_deploy(
         began_at=data.began_at,
         kept_from=data.kept_from,
         edits=data.edits,
+        file=name_file(data),
         consents=tuple(consents.values()),
     )
     losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission) + tuple(conflicts.values())

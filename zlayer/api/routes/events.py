@@ -133,13 +133,15 @@ def hide_secrets(view: WhyView, secrets: Iterable[str]) -> WhyView:
 
 
 async def _secret_values(view: WhyView, deps: ServerDeps) -> set[str]:
-    """Return the secrets of the service in all stored revisions, because replicas may run an older one."""
+    """Return the secrets of the services that the view quotes, in all stored revisions, because replicas may run an
+    older one."""
     values: set[str] = set()
     deployment, _, service_and_replica = view.log_of.partition("/")
-    if deployment:
-        for revision in deps.deployments.history(deployment):
-            service = revision.spec.services.get(service_and_replica.partition("/")[0])
-            if service is not None:
+    own = service_and_replica.partition("/")[0]
+    quotes_others = any(fact.name in ("needs", "requests") for fact in view.facts)
+    for revision in deps.deployments.history(deployment) if deployment else ():
+        for service in revision.spec.services.values():
+            if quotes_others or service.name == own:
                 values |= await deps.secret_values(service)
     return values
 
@@ -157,7 +159,7 @@ async def _last_lines(view: WhyView, deps: ServerDeps, limits: ApiLimits) -> tup
         follow=False,
         replica=0 if is_run else int(number),
         run=int(number) if is_run else 0,
-        allocation=view.log_allocation,
+        allocation=view.log_allocation or view.allocation,
         since=None,
         previous=False,
         timestamps=True,

@@ -10,13 +10,14 @@ from typing import Protocol
 
 import click
 
+from zlayer.base.units import format_duration
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
 from zlayer.cli.app.consent import ALLOW_MACHINE, YES
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
 from zlayer.cli.app.plan import PLAN_FORMAT, show_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.colours import has_colours
-from zlayer.cli.connection import connect
+from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
 from zlayer.cli.public_address import public_address, public_addresses
@@ -31,8 +32,10 @@ from zlayer.model.decision import Decision
 from zlayer.model.exits import INIT_STEP
 from zlayer.model.job_api import RunDetails
 from zlayer.model.problems import ProblemList
+from zlayer.model.why import WhyView
 
 LOG_LINES = 20
+WHY_S = 5.0
 MAX_EVENTS = 1000
 # Kinds of events
 SERVER_ERRORS = ("server-error", "site-error")
@@ -286,6 +289,26 @@ class _CrashLogs:
                 self.shown[service.name] = crashed.exit_reason
                 self._print_line(f"{slashed_name(crashed.name)}: {crashed.exit_reason}")
                 _print_log(self._client, state.deployment.name, crashed, self._print_line)
+                self._print_error(crashed)
+                self._explain_wait(state, service)
+
+    def _print_error(self, replica: ReplicaView) -> None:
+        """Print the exception or fatal error in the replica's log, which a long traceback may hide."""
+        target = slashed_name(replica.name)
+        with contextlib.suppress(ZlayerError):  # the log is shown already
+            raw = self._client.raw("GET", "/api/v1/why", query={"target": target}, timeout_s=WHY_S)
+            view = read_response(raw, WhyView)
+            if view.error_line and view.allocation == replica.allocation:
+                self._print_line(printable(f"  error: {view.error_line}"))
+
+    def _explain_wait(self, state: DeploymentProgress, service: ServiceDetails) -> None:
+        """Say once that the deploy continues. Without an earlier revision, only its deadline ends it."""
+        if len(self.shown) == 1 and state.deployment.revision == self._revision and not state.deployment.is_settled:
+            self._print_line(
+                f"{service.name} is started again, since it may only lack a service that still starts. If it keeps "
+                f"crashing, the deploy fails within {format_duration(state.deployment.healthy_deadline_s)}. "
+                "Ctrl-C stops this wait, and leaves the deploy running"
+            )
 
     def _has_crashed(self, replica: ReplicaView) -> bool:
         should_run = replica.revision == self._revision and replica.desired == "running" and not replica.is_ready

@@ -2,13 +2,13 @@
 
 from http import HTTPStatus
 
-from zlayer.base.mounts import WAITS_FOR
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.target import Target
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import DeployFailedError
 from zlayer.model.api import ServiceDetails
+from zlayer.model.former_messages_core import read_message
 
 _SETTLED = ("ready", "rolled-back", "stopped")  # no change in progress, and no problem
 
@@ -34,7 +34,7 @@ def wait_for_service(client: ApiClient, target: Target, *, timeout_s: float) -> 
 def _check_disks(name: str, service: ServiceDetails) -> None:
     """Raise DeployFailedError when a replica waits for a disk, which only an operator can mount."""
     for replica in service.instances:
-        if replica.desired == "running" and replica.message.startswith(WAITS_FOR):
+        if replica.desired == "running" and read_message(replica.message)[1].kind == "disk-missing":
             raise DeployFailedError(f"{name} is not ready", why=replica.message)
 
 

@@ -29,6 +29,7 @@ _CHANGING_STATES = ("pending", "deploying", "deleting")
 _GOOD_NODE_STATES = ("ready", "joined")
 _GOOD_CERTIFICATE_STATES = ("ok", "issuing", "self-signed")
 _ADVICE_KINDS = ("downtime", "failover", "no-backup", "no-volume", "target-images")
+_SHOWN_EFFECTS = 3
 _MIN_ERROR_SHARE = 0.01  # share of a service's requests; fewer errors are not reported
 _MIN_ERROR_COUNT = 5
 
@@ -56,6 +57,8 @@ class Finding(msgspec.Struct, frozen=True):
     command: str = ""  # shows more about the problem
     is_listed: bool = False  # by the server: `state` is the severity, and `text` names the subject
     is_advice: bool = False  # nothing fails now
+    fix: str = ""  # what to do, if `command` only shows more
+    effects: str = ""  # the problems that are parts of this one
 
 
 def render_overview(before: ClusterState, now: ClusterState) -> str:
@@ -66,7 +69,9 @@ def render_overview(before: ClusterState, now: ClusterState) -> str:
     problems = list_findings(now, traffic_of)
     parts = [headline(problems, now)]
     if problems:
-        rows = [(finding.state, finding.name, finding.text) for finding in problems[:MAX_FINDINGS]]
+        rows = [
+            (one.state, one.name, "; ".join(filter(None, (one.text, one.effects)))) for one in problems[:MAX_FINDINGS]
+        ]
         rest = f"and {len(problems) - MAX_FINDINGS} more\n" if len(problems) > MAX_FINDINGS else ""
         parts.append(format_table(("STATE", "OBJECT", "WHY"), rows) + rest)
     services = [service for deployment in now.deployments for service in deployment.services]
@@ -107,18 +112,44 @@ def list_findings(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> lis
 
 
 def findings_of(listed: ProblemList) -> list[Finding]:
-    """Return the server's list without its notices."""
-    errors = (problem for problem in listed.problems if problem.severity == "error")
-    warnings = (problem for problem in listed.problems if problem.severity == "warning")
-    return [_finding(problem) for problem in (*errors, *listed.changes, *warnings)]
+    """Return the server's list without its notices. Problems with one cause are one finding."""
+    # The job of a failed deploy keeps its own line, which leads to its output
+    causes = {problem.id: problem for problem in listed.problems if problem.kind != "deploy"}
+    parts: dict[str, list[ProblemView]] = {}
+    errors, warnings = list[ProblemView](), list[ProblemView]()
+    for problem in listed.problems:
+        cause = causes.get(problem.part_of)
+        if cause is not None and cause.severity in ("error", problem.severity):
+            parts.setdefault(cause.id, []).append(problem)
+        elif problem.severity != "notice":
+            (errors if problem.severity == "error" else warnings).append(problem)
+    return [_finding(problem, parts.get(problem.id, ())) for problem in (*errors, *listed.changes, *warnings)]
 
 
-def _finding(problem: ProblemView) -> Finding:
+def _describe_effects(parts: Sequence[ProblemView]) -> str:
+    if not parts:
+        return ""
+    more = f"; and {len(parts) - _SHOWN_EFFECTS} more" if len(parts) > _SHOWN_EFFECTS else ""
+    link = "at the same time" if any(part.concurrent for part in parts) else "also"
+    return f"{link}: {'; '.join(part.summary for part in parts[:_SHOWN_EFFECTS])}{more}"
+
+
+def _finding(problem: ProblemView, parts: Sequence[ProblemView]) -> Finding:
     is_change = problem.kind == "change"
-    text = f"{problem.summary}: {problem.cause}" if problem.cause else problem.summary
+    text = f"{problem.headline}: {problem.cause}" if problem.cause else problem.headline
     state = "in progress" if is_change else problem.severity
     is_advice = problem.kind in _ADVICE_KINDS or (problem.kind, problem.subject) == ("messages", "address")
-    return Finding(state, problem.subject, text, is_change, problem.command, is_listed=True, is_advice=is_advice)
+    return Finding(
+        state,
+        problem.subject,
+        text,
+        is_change,
+        problem.command,
+        is_listed=True,
+        is_advice=is_advice,
+        fix=problem.fix,
+        effects=_describe_effects(parts),
+    )
 
 
 def find_problems(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> Iterator[Finding]:

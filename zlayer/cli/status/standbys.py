@@ -35,6 +35,8 @@ def describe_standby(standby: StandbyView) -> str:
             text += f", {standby.backlog_bytes >> 20} MiB to replay" if standby.backlog_bytes >> 20 else ""
         case "building":
             text = f"standby{where} copies the database for {format_age(standby.since)}"
+        case "interrupted" if standby.is_unchecked:
+            text = f"standby{where} has not been checked for {format_age(standby.since)}"
         case "interrupted":
             text = f"standby{where} has received nothing for {format_age(standby.since)}"
         case "promoting" | "switching":

@@ -105,10 +105,15 @@ def _finding_lines(finding: Finding, read_last_line: Callable[[str], str]) -> st
         sign = click.style(sign, fg=colour)
     text = f"{finding.name} {finding.state}: {finding.text}" if finding.text else f"{finding.name} {finding.state}"
     text = finding.text if finding.is_listed else text
-    command = f"  try: {finding.command}\n" if finding.command else ""
-    last_line = read_last_line(finding.name) if finding.command.startswith("zlayer why ") else ""
-    log = f"  last line: {printable(last_line)}\n" if last_line else ""
-    return f"{sign} {printable(text)}\n{log}{command}"
+    is_explained = finding.command.startswith("zlayer why ")
+    details = {
+        "last line: ": read_last_line(finding.name) if is_explained else "",
+        "": finding.effects,
+        "try: ": finding.fix or finding.command,
+        "more: ": finding.command if finding.fix and finding.command not in finding.fix else "",
+    }
+    lines = (f"  {label}{printable(detail)}\n" for label, detail in details.items() if detail)
+    return f"{sign} {printable(text)}\n{''.join(lines)}"
 
 
 def _services_table(states: Sequence[DeploymentProgress], notes: Mapping[str, str]) -> str:

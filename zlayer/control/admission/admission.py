@@ -45,10 +45,12 @@ from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.variable_changes_core import VariableState
 from zlayer.control.secrets.variables_core import list_overridden
 from zlayer.errors import ConflictError
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.editions import FIRST_EDITION
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView
@@ -376,9 +378,10 @@ class Admission:
         why: str,
         more: Sequence[Compare | Operation] = (),
         culprit: str = "",
+        reason: Reason | None = None,
     ) -> bool:
         """Create a revision with the spec of `good`, with `more` in the same transaction. Returns False when another
-        writer was first. Services whose data another image has written stay as they are.
+        writer was first. Services whose data another image has written stay as they are. `reason`: of `why`.
 
         Raises ConflictError when another deployment has claimed an endpoint of `good` since, or when `culprit`, the
         service that has failed, would stay.
@@ -390,8 +393,10 @@ class Admission:
                 f"{kept_services.describe_kept(kept, good.spec)}. To go back all the same: "
                 f"zlayer rollout undo {spec.name}"
             )
-        good, why = kept_services.with_kept(good, kept, spec), kept_services.add_kept(why, kept, good.spec)
-        change = revisions.roll_back_revision(stored, record.value, good, why, more)
+        reason = reason or read_message(why, deployment=spec.name)[1]
+        why, reason = kept_services.add_kept(why, reason, kept, good.spec)
+        good = kept_services.with_kept(good, kept, spec)
+        change = revisions.roll_back_revision(stored, record.value, good, why, more, reason)
         return change.answer and await self._changes.write(change)
 
     async def delete(self, deployment: str, *, if_revision: int | None = None, why: str = "") -> DeploymentRecord:

@@ -8,7 +8,6 @@ The exception is a service whose versions share their volumes in each update, su
 its earlier definition, and keeps only the volumes that the failed revision has added.
 """
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
@@ -17,7 +16,9 @@ from zlayer.control.admission.upgraded_services import with_service
 from zlayer.control.changes import StoredState
 from zlayer.control.replicas.deploy_order_core import is_same_image, writable_places
 from zlayer.control.rollout.startup_core import has_image_volume
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.former_messages_core import without_advice
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.storage.own_files import added_volumes
@@ -59,25 +60,25 @@ def with_kept(good: RevisionRecord, kept: Mapping[str, Service], current: Deploy
 
 def describe_kept(kept: Mapping[str, Service], good: Deployment) -> str:
     """Return which services stay, and why."""
-    reasons = {
-        name: _VOLUME
-        if is_same_image(service.image, good.services[name].image)
-        else f"{service.image.name}, {_BECAUSE}"
-        for name, service in kept.items()
-    }
-    return ". ".join(f"{name} keeps {reason}" for name, reason in sorted(reasons.items()))
+    return ". ".join(_list_notes(kept, good).values())
 
 
-def add_kept(why: str, kept: Mapping[str, Service], good: Deployment) -> str:
-    """Return the reason for a roll-back with the services that stay. Its advice remains at the end."""
-    cause, separator, advice = why.partition(". Try: ")
-    return f"{cause.rstrip('.')}. {describe_kept(kept, good)}{separator}{advice}" if kept else why
+def _list_notes(kept: Mapping[str, Service], good: Deployment) -> dict[str, str]:
+    notes = {}
+    for name, service in sorted(kept.items()):
+        has_same_image = is_same_image(service.image, good.services[name].image)
+        notes[name] = f"{name} keeps {_VOLUME if has_same_image else f'{service.image.name}, {_BECAUSE}'}"
+    return notes
 
 
-def find_kept_note(why: str, service: str) -> str:
-    """Return the sentence that `add_kept` has added for a service; empty: the roll-back has not kept the service."""
-    found = re.search(rf"(?<=\. ){re.escape(service)} keeps (\S+ {_BECAUSE}|{_VOLUME})", why)
-    return found[0] if found is not None else ""
+def add_kept(why: str, reason: Reason, kept: Mapping[str, Service], good: Deployment) -> tuple[str, Reason]:
+    """Return the message and the reason of a roll-back with the services that stay. The advice remains at the end."""
+    if not kept:
+        return why, reason
+    cause = without_advice(why, reason.fix)
+    advice = f". Try: {reason.fix}" if cause != why else ""
+    text = f"{cause.rstrip('.')}. {describe_kept(kept, good)}{advice}"
+    return text, msgspec.structs.replace(reason, kept=_list_notes(kept, good))
 
 
 def find_undo_risks(stored: StoredState, record: DeploymentRecord, earlier: Deployment) -> Iterator[Loss]:

@@ -46,6 +46,7 @@ from zlayer.control.secrets.secrets_core import (
 )
 from zlayer.control.secrets.variables_core import restore_variables, with_variables
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, TooLargeError
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.dns_zones import zones_of
 from zlayer.model.editions import FIRST_EDITION, newer_fields
@@ -222,9 +223,12 @@ def accept_proposal(
         revisions = stored.cache.snapshot(stored.tables.revisions).items()
         kept = {one.value.revision: one.value for key, one in revisions if key[0] == record.spec.key}
         note = note or find_note(kept, submission.edits)
-        submission = msgspec.structs.replace(submission, origins=kept[submission.edits].origins)
+        edited = kept[submission.edits]
+        submission = msgspec.structs.replace(submission, origins=edited.origins, file=edited.file)
     if submission is not None:
-        sender = Sender(began_at=min(submission.began_at or stored.now, stored.now), by=by, note=note)
+        sender = Sender(
+            began_at=min(submission.began_at or stored.now, stored.now), by=by, note=note, file=submission.file
+        )
         if answer.is_changed:
             sent = choose_origins(stored, proposal.existing.record, record.spec, submission.origins), sender
         else:
@@ -379,7 +383,7 @@ def restore_revision(
     why = f"back to revision {earlier.revision}"
     trace = _trace_of(stored, planned.record, traceparent)
     extra = _restore_secrets(stored, record, earlier)
-    sent = earlier.origins, Sender(began_at=stored.now, by=by, note=why)
+    sent = earlier.origins, Sender(began_at=stored.now, by=by, note=why, file=earlier.file)
     return _revision_change(stored, earlier.spec, planned, answer, text, extra, by=by, why=why, trace=trace, sent=sent)
 
 
@@ -389,6 +393,7 @@ def roll_back_revision(
     good: RevisionRecord,
     why: str,
     extra: Sequence[Compare | Operation],
+    meaning: Reason | None = None,
 ) -> Change[bool]:
     """Create a revision with the spec of `good`, because the current one failed. The answer: whether `record` still is
     the current state."""
@@ -399,6 +404,9 @@ def roll_back_revision(
     planned = plan_admission(
         good.spec, existing, stored.now, stored.config, rolled_back_from=failed, restores=good.revision, because=why
     )
+    if planned.record is not None:
+        back = msgspec.structs.replace(planned.record, rolled_back_reason=meaning)
+        planned = msgspec.structs.replace(planned, record=back)
     text = f"revision {failed} failed, back to the spec of revision {good.revision}: {why}"
     reason = f"revision {failed} failed: {why}"
     trace = _trace_of_failed(stored, record)

@@ -25,6 +25,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     began_at: float | None = None
     kept_from: str = ""
     edits: int = 0
+    file: str = ""  # see `Sender`
     consents: Sequence[str] = ()  # for `RevisionRecord.consents`
     answered: Mapping[str, int] | None = None  # statuses of sites before the deploy; None: no site is judged
 

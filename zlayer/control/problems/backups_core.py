@@ -4,8 +4,10 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
+from msgspec.structs import replace
+
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
+from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided, problem_id
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
@@ -14,6 +16,8 @@ from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unkept, descr
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
+TARGETS = "backups"  # subject of the problem that there is no target
+ADD_TARGET = "zlayer backup target add NAME ADDRESS"
 GAP_LISTED_S = 86400.0
 FAILOVER_LISTED_S = 3600.0
 _SUMMARIES = {
@@ -38,7 +42,27 @@ _GIVEN_UP = {
 
 
 def find_failed_backups(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the backups that fail, are late or were not tested: scheduled ones, and those that a user asked for."""
+    """Yield the backups that fail, are late or were not tested: scheduled ones, and those that a user asked for.
+    Without any target, those that need one are parts of one problem."""
+    failing = {name: plan for name, plan in status.data_plans.items() if plan.failures and not status.targets}
+    if failing:
+        yield Problem(
+            kind="no-target",
+            subject=TARGETS,
+            summary="there is no backup target",
+            command=ADD_TARGET,
+            services=tuple(sorted(name for name in failing if not name.startswith(CLUSTER_REPOSITORY))),
+            since=min(plan.failed_since for plan in failing.values()) or None,
+        )
+    for finding in _find_failed_backups(status):
+        yield _without_target(finding) if isinstance(finding, Problem) and finding.subject in failing else finding
+
+
+def _without_target(problem: Problem) -> Problem:
+    return replace(problem, command=ADD_TARGET, part_of=problem_id("no-target", TARGETS), keeps_entry=True)
+
+
+def _find_failed_backups(status: ClusterStatus) -> Iterator[Finding]:
     yield Good("backup", STATE)
     if status.backup:
         summary = "the cluster's state is not backed up"
@@ -92,14 +116,15 @@ def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
             subject, place = f"{name} at {known.target or 'a target'}", known.target or "any target"
             yield Good("continuous", subject)
             if known.is_late(now):
-                yield _of_service(name, "continuous")(
+                late = _of_service(name, "continuous")(
                     subject=subject,
                     summary=f"changes of {name} since {_format_time(known.waiting_since)} have not reached {place}",
                     cause=known.problem or "the upload hangs, or is slower than the changes",
-                    command=f"zlayer backup ls {name}" if known.target else "zlayer backup target add NAME ADDRESS",
+                    command=f"zlayer backup ls {name}" if known.target else ADD_TARGET,
                     since=known.waiting_since,
                     is_due=True,
                 )
+                yield late if status.targets else _without_target(late)
             yield Good("backup", f"the changes of {subject}")
             if cause := known.find_unproven(now):
                 yield _of_service(name)(
@@ -161,7 +186,12 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
     for standby in status.standbys:
         subject = f"standby of {standby.service}"
-        if standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.fix):
+        if standby.is_unchecked:
+            summary = f"the standby of {standby.service} cannot be checked"
+            yield _of_service(standby.service)(
+                subject=subject, summary=summary, cause=standby.problem, command=standby.fix, since=standby.since
+            )
+        elif standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.fix):
             yield _of_service(standby.service)(
                 subject=subject,
                 summary=f"{standby.service} has no current standby",

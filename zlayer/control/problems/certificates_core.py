@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from zlayer.base.units import format_days
+from zlayer.control.diagnosis.certificates_core import find_bad_certificate
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem
 from zlayer.model.api import CertificateView
@@ -24,12 +25,14 @@ def _judge(certificate: CertificateView, now: float) -> Problem | None:
     name = certificate.name
     services = sorted({endpoint.rpartition("/")[0] for endpoint in certificate.endpoints})
     deployments = {service.partition("/")[0] for service in services}
+    condition = find_bad_certificate(certificate, min(certificate.endpoints, default=""))
     problem = partial(
         Problem,
         kind="certificate",
         subject=name,
         cause=certificate.message,
         command=f"zlayer certificate show {name}",
+        fix=condition.fix if condition is not None else "",
         deployment=deployments.pop() if len(deployments) == 1 else "",
         services=tuple(services),
     )

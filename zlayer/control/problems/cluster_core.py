@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 
 import msgspec
 
-from zlayer.control.status.status_core import ObservedDeployment
+from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.model.api import CertificateView, DeploymentProgress, ServiceDetails
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 from zlayer.model.storage.continuous import ContinuousRecord
@@ -38,6 +38,8 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_receiver: bool = True  # there is an address for messages
     unsent: str = ""  # which of these addresses cannot be reached
     is_rehearsal: bool = False  # crons follow no schedule
+    # By deployment in lower case and revision: the earlier one that it only restarts, or gives new values of secrets
+    originals: Mapping[tuple[str, int], int] = {}
 
     def services(self) -> Iterator[tuple[str, ServiceDetails]]:
         """Yield all services with their names."""

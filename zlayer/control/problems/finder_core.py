@@ -6,6 +6,7 @@ from itertools import chain
 import msgspec
 
 from zlayer.control.problems import backups_core, certificates_core, jobs_core, nodes_core, paths_core, services_core
+from zlayer.control.problems.causes_core import link_causes
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Observation, Problem, Undecided, problem_id
 
@@ -75,4 +76,4 @@ def find_problems(status: ClusterStatus, now: float, further: Iterable[Finding] 
                 good.add(problem_id(finding.kind, finding.subject))
             case Undecided():
                 undecided.add(problem_id(finding.kind, finding.subject))
-    return Observation(problems, good, undecided, tuple(changes))
+    return Observation(link_causes(problems, status, now), good, undecided, tuple(changes))

@@ -24,12 +24,13 @@ def update_history(records: Records, observation: Observation, now: float, short
     for problem in observation.problems.values():
         if (key := continued.get(problem.id)) is None:
             if problem.severity != "notice":
-                view = msgspec.structs.replace(_view(problem, now), cause=without_output(problem.cause))
+                view = msgspec.structs.replace(view_of(problem, now), cause=without_output(problem.cause))
                 updated[f"{problem.id}@{now:.3f}"] = ProblemRecord(problem=view, occurrence=problem.occurrence)
             continue
         record = records[key]
         severity = "error" if problem.severity == "error" else record.problem.severity
-        view = msgspec.structs.replace(record.problem, severity=severity, solved_at=None)
+        concurrent = record.problem.concurrent or problem.concurrent
+        view = msgspec.structs.replace(record.problem, severity=severity, solved_at=None, concurrent=concurrent)
         updated[key] = msgspec.structs.replace(record, problem=view)
     for key in records.keys() - continued.values():
         view = records[key].problem
@@ -47,7 +48,7 @@ def list_problems(records: Records, observation: Observation, now: float, since:
     """Return the problems of an observation, errors first. `since`: also those that were solved after that time."""
     continued = _find_continued(records, observation, now)
     views = [
-        _view(problem, records[continued[key]].problem.since if key in continued else now)
+        view_of(problem, records[continued[key]].problem.since if key in continued else now)
         for key, problem in observation.problems.items()
     ]
     # The leader may not have noticed yet that a problem is solved
@@ -78,7 +79,8 @@ def _find_continued(records: Records, observation: Observation, now: float) -> M
     return continued
 
 
-def _view(problem: Problem, observed_at: float) -> ProblemView:
+def view_of(problem: Problem, observed_at: float) -> ProblemView:
+    """Return the problem as clients get it."""
     return ProblemView(
         kind=problem.kind,
         subject=problem.subject,
@@ -89,4 +91,8 @@ def _view(problem: Problem, observed_at: float) -> ProblemView:
         deployment=problem.deployment,
         services=problem.services,
         since=min(problem.since or observed_at, observed_at),
+        fix=problem.fix,
+        condition=problem.condition,
+        concurrent=problem.concurrent,
+        part_of=problem.part_of,
     )

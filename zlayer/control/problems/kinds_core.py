@@ -24,14 +24,27 @@ class Kind(msgspec.Struct, frozen=True):
     has_good: bool = False  # its finder yields `Good` for each subject, so any other subject was removed or stopped
     is_repeated: bool = True  # a message reminds of it every day
     is_immediate: bool = False  # each one is sent at once, even beyond the limit: the next one would replace it
+    outage: str = ""  # what was the matter, before "from … to …" in the message of its end; gets the subject
 
 
 KINDS: Mapping[str, Kind] = {
     "deploy": Kind("a later deploy of {} works", has_good=True),
     "rollout": Kind("the rollout of {} no longer waits", "degraded_after_s"),
-    "service": Kind("{} is ready again", "service_after_s", "service_absent_s", has_good=True),
-    "replicas": Kind("{} has all its replicas again", "degraded_after_s", "service_absent_s", has_good=True),
-    "requests": Kind("{} answers again", "requests_after_s", "service_absent_s", has_good=True),
+    "service": Kind("{} is ready again", "service_after_s", "service_absent_s", has_good=True, outage="{} was down"),
+    "replicas": Kind(
+        "{} has all its replicas again",
+        "degraded_after_s",
+        "service_absent_s",
+        has_good=True,
+        outage="{} lacked replicas",
+    ),
+    "requests": Kind(
+        "{} answers again",
+        "requests_after_s",
+        "service_absent_s",
+        has_good=True,
+        outage="{} was down for most requests",
+    ),
     # The delay outlasts the seconds in which a lost database still counts as ready
     "path": Kind("{} no longer runs", "requests_after_s", "service_absent_s", is_repeated=False),
     "restarts": Kind("{} is no longer restarted", has_good=True),
@@ -41,13 +54,16 @@ KINDS: Mapping[str, Kind] = {
     "missed-run": Kind("", "service_after_s", is_repeated=False),
     "skipped-runs": Kind("", is_repeated=False),
     "certificate": Kind("the certificate {} was renewed", "service_after_s", has_good=True),
-    "node": Kind("node {} reports again", "node_after_s", "node_absent_s", has_good=True),
+    "node": Kind(
+        "node {} reports again", "node_after_s", "node_absent_s", has_good=True, outage="{} was down or cut off"
+    ),
     "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),
     "disk": Kind("the disk of {} has enough space again", has_good=True),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
     "continuous": Kind("the changes of {} are uploaded again", has_good=True),
     "gap": Kind("", is_repeated=False),
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
+    "no-target": Kind("there is a backup target now", "backup_after_s"),
     "fork": Kind("the fork of the {} is settled"),
     "record": Kind("the records of the {} can be read again"),
     "failover": Kind("", is_repeated=False, is_immediate=True),
@@ -83,6 +99,10 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     occurrence: str = ""  # a new value is a new problem of the same subject, such as the next failed revision
     part_of: str = ""  # ID of the problem that causes this one, and whose messages include it
     is_silent: bool = False  # it is listed, but no message is sent
+    fix: str = ""  # see `ProblemView`, as for the next two
+    condition: str = ""
+    concurrent: str = ""
+    keeps_entry: bool = False  # with `part_of`: webhooks get it as an entry of its own, in the message of its cause
 
     @property
     def id(self) -> str:

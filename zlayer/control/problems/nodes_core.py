@@ -7,6 +7,7 @@ from zlayer.control.nodes.cluster_nodes_core import WRONG_CLOCK_S, describe_unre
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.api import ServiceDetails
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats
 from zlayer.model.problems import DOWNTIME, ERROR_CHECKS
@@ -15,6 +16,15 @@ DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
 NO_INODES_PERCENT = 99  # deploys and new files fail
 _ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104
+# For the checks whose names are no part of a node
+_CHECK_SUMMARIES = {
+    "restored": "{node} has not applied the restored state yet",
+    "arrival": "{node} does not reach the other nodes yet",
+    "later backups": "there are later backups than the state that {node} was restored from",
+    "own copy": "{node} has a problem with its copy of the cluster's state",
+    "servers' authority": "{node} has a problem with the servers' certificate authority",
+    "store writes": "{node} cannot write to its store",
+}
 
 
 def find_lost_nodes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
@@ -104,14 +114,16 @@ def find_failed_checks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
         for check in (*stats.checks, *_checks_by_servers(status, stats)) if stats is not None else ():
             if check.name == DOWNTIME:
                 continue
-            cause, _, command = check.text.partition("; try: ")
+            cause, reason = read_message(check.text)
             yield Problem(
                 kind="check",
                 subject=f"{node.name}/{check.name}",
                 severity="error" if check.name in ERROR_CHECKS else "warning",
-                summary=f"{node.name} has a problem with its {check.name}",
+                summary=_CHECK_SUMMARIES.get(check.name, "{node} has a problem with its {check}").format(
+                    node=node.name, check=check.name
+                ),
                 cause=cause,
-                command=command,
+                command=reason.fix,
                 services=check.services,
             )
 

@@ -1,14 +1,18 @@
 """Finds the deploys that have broken a path, from the counts of all nodes (node/history/breaks_core.py). Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
 
 import msgspec
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Problem, Undecided
 from zlayer.control.problems.services_core import is_down
+from zlayer.model.advice_core import Place, advise
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.results import FailingPath
+from zlayer.model.records import DEPLOYED, RevisionRecord
 
 LEAST_REQUESTS = 10
 RECONNECT_S = 30.0  # after a failover, the database starts and the app replaces its connections
@@ -29,7 +33,9 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     by_revision: dict[tuple[str, int], list[tuple[str, FailingPath]]] = defaultdict(list)
     for name, service in status.services():
         running = {replica.revision for replica in service.instances if replica.desired != "stopped"}
-        for revision in running or {service.revision}:  # an idle service may have no replica
+        revisions = running or {service.revision}  # an idle service may have no replica
+        originals = {status.originals.get((service.deployment.lower(), one), one) for one in revisions}
+        for revision in sorted(revisions | originals):
             paths = () if service.in_maintenance else broken[f"{service.deployment.lower()}/{service.name}", revision]
             by_revision[service.deployment, revision] += [(name, path) for path in paths]
     for (deployment, revision), found in by_revision.items():
@@ -45,7 +51,7 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             subject=subject,
             summary=f"{worst.path} of {name} fails with revision {revision}",
             cause=f"{counts}; it worked with revision {worst.worked_in}{f'; also failing: {others}' if others else ''}",
-            command=f"zlayer rollout undo {deployment} --to {worst.worked_in}",
+            command=advise("path-broken", Place(deployment=deployment, count=worst.worked_in)),
             deployment=deployment,
             services=tuple(sorted({name for name, _ in found})),
         )
@@ -64,11 +70,39 @@ def _has_other_cause(path: FailingPath, status: ClusterStatus) -> bool:
     return any(path.failed_at < standby.failover_at + RECONNECT_S for standby in standbys)
 
 
+def find_originals(revisions: Iterable[RevisionRecord]) -> dict[tuple[str, int], int]:
+    """Return `ClusterStatus.originals`. A restart or a rotated secret makes a revision, but repairs no code."""
+    originals: dict[tuple[str, int], int] = {}
+    for before, after in pairwise(sorted(revisions, key=lambda one: (one.spec.key, one.revision))):
+        key = after.spec.key
+        is_next = (before.spec.key, before.revision + 1) == (key, after.revision)
+        if is_next and after.why != DEPLOYED and _list_code(before.spec) == _list_code(after.spec):
+            originals[key, after.revision] = originals.get((key, before.revision), before.revision)
+    return originals
+
+
+def _list_code(spec: Deployment) -> dict[str, Service]:
+    return {name: msgspec.structs.replace(one, secrets={}, restarts=0) for name, one in spec.services.items()}
+
+
+def _as_original(report: FailingPath, status: ClusterStatus) -> FailingPath:
+    """Return the report as one about the revision that has brought the code. If a path began to fail only with a
+    rotated secret, that rotation is the suspect."""
+    original = status.originals.get((report.service.partition("/")[0], report.revision))
+    if original is None or report.worked_in >= original:
+        return report
+    earlier = report.failed_before if 2 * report.errors > report.requests else 0
+    return msgspec.structs.replace(
+        report, revision=original, requests=report.requests + earlier, errors=report.errors + earlier
+    )
+
+
 def _add_reports(status: ClusterStatus) -> Iterator[FailingPath]:
     reports = defaultdict(list)
     for stats in status.stats.values():
         for report in stats.failing_paths:
-            reports[report.service, report.path, report.revision].append(report)
+            own = _as_original(report, status)
+            reports[own.service, own.path, own.revision].append(own)
     for same in reports.values():
         yield msgspec.structs.replace(
             max(same, key=lambda report: report.worked_in),

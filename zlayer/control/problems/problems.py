@@ -1,6 +1,6 @@
 """Reads the facts for the finders from the watch cache, and lists the problems. Works on every server."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 
 import msgspec
@@ -11,6 +11,7 @@ from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.finder_core import find_problems
 from zlayer.control.problems.history_core import Records, list_problems, update_history
 from zlayer.control.problems.kinds_core import Finding, Observation, Problem
+from zlayer.control.problems.paths_core import find_originals
 from zlayer.control.status.status import Deployments
 from zlayer.errors import RecordUnreadableError
 from zlayer.model.api import CertificateView
@@ -108,6 +109,7 @@ class Problems:
             deployments=[progress for _, progress in observed],
             records={progress.deployment.name: records for records, progress in observed},
             served=cache.memoize("served services", (tables.revisions,), self._find_served),
+            originals=cache.memoize("original revisions", (tables.revisions,), self._find_originals),
             certificates=sources.certificates(),
             nodes=[record.value for record in cache.snapshot(tables.nodes).values()],
             outages=outages,
@@ -130,6 +132,9 @@ class Problems:
     def _services_at(self, target: str) -> frozenset[str]:
         backups = (record.value for record in self._cache.snapshot(self._tables.data_backups).values())
         return frozenset(f"{backup.deployment}/{backup.service}" for backup in backups if backup.target == target)
+
+    def _find_originals(self, _: object) -> Mapping[tuple[str, int], int]:
+        return find_originals(record.value for record in self._cache.snapshot(self._tables.revisions).values())
 
     def _find_served(self, _: object) -> frozenset[str]:
         revisions = (record.value for record in self._cache.snapshot(self._tables.revisions).values())

@@ -7,13 +7,20 @@ import math
 from collections.abc import Iterable, Iterator, Sequence, Set
 from functools import partial
 
+from msgspec.structs import replace
+
+from zlayer.control.diagnosis.needs_core import Needs
+from zlayer.control.diagnosis.observed_core import ObservedDeployment
+from zlayer.control.diagnosis.reasons_core import place_of, read_exit
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
 from zlayer.control.replicas.restart_core import describe_postponed_restart
+from zlayer.model.advice_core import Place, advise, find_fix
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
+from zlayer.model.former_messages_core import without_advice
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
@@ -42,8 +49,9 @@ def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]
                 subject=name,
                 severity="warning" if details.status in _GOOD_STATES else "error",
                 summary=f"revision {revision} of {name} {'failed and was rolled back' if is_back else 'failed'}",
-                cause=(details.rolled_back_because if is_back else "") or details.message,
+                cause=without_advice((details.rolled_back_because if is_back else "") or details.message, details.fix),
                 command=f"zlayer why {name}",
+                fix=details.fix,
                 deployment=name,
                 occurrence=str(revision),
             )
@@ -72,11 +80,15 @@ def _judge_service(
 ) -> Iterator[Finding]:
     name = f"{service.deployment}/{service.name}"
     node = min((replica.node for replica in service.instances if replica.node in lost), default="")
+    worst = next((condition for condition in service.conditions if condition.severity != "note"), None)
+    fix = worst.fix if worst is not None else ""
     error = partial(
         Problem,
         subject=name,
         severity="error",
-        cause="; ".join(filter(None, (service.message, _find_postponed_restart(status, service)))),
+        cause="; ".join(filter(None, (without_advice(service.message, fix), _find_postponed_restart(status, service)))),
+        fix=fix,
+        condition=worst.kind if worst is not None else "",
         command=f"zlayer why {name}",
         deployment=deployment.name,
         services=(name,),
@@ -179,6 +191,7 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             services=(name,),
         )
         ready = [replica for replica in service.instances if replica.is_ready]
+        place = Place(deployment=service.deployment, name=service.name, revision=service.revision)
         if (
             is_refusing
             and records is not None
@@ -187,17 +200,23 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             yield error(
                 summary=f"{name} gets more requests than it can answer",
                 cause=rush,
-                command=f"zlayer scale {name} {service.desired_replicas * 2}",
+                command=advise("too-many-requests", replace(place, count=service.desired_replicas * 2)),
             )
         elif ready and reports:
             is_hanging = all(endpoint.unanswered > endpoint.errors for _, endpoint in reports)
+            summary = f"most requests to {name} {'get no answer' if is_hanging else 'fail'}"
+            if behind := Needs(records.record.spec).behind(service.name) if records is not None else []:
+                apps = " or ".join(f"{service.deployment}/{app}" for app in behind)
+                summary, place = f"{summary}, there or at {apps} behind it", replace(place, name=behind[0])
             yield error(
-                summary=f"most requests to {name} {'get no answer' if is_hanging else 'fail'}",
+                summary=summary,
+                fix=advise("requests-fail", place),
                 cause=_describe_failures(reports, has_nodes=len(status.nodes) > 1),
                 since=min(endpoint.since for _, endpoint in reports),
             )
         elif ready and service.status not in _CHANGING_STATES and all(replica.answer_error for replica in ready):
-            yield error(summary=f"{name} does not answer properly", cause=ready[0].answer_error)
+            summary, fix = f"{name} does not answer properly", find_fix(service.conditions)
+            yield error(summary=summary, cause=ready[0].answer_error, fix=fix, condition="answers-error")
         elif not is_known or reports:
             yield Undecided("requests", name)
 
@@ -233,18 +252,28 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
             if view.allocation.desired != "stopped" and since < at <= now
         ]
         if len(kills) >= KILLS:
-            last = max(kills, key=lambda kill: kill[0])[1].status
-            ended = (last.exit or last.last_exit) if last is not None else None
+            cause, fix = _explain_kill(max(kills, key=lambda kill: kill[0])[1], records)
             yield Problem(
                 kind="restarts",
                 subject=name,
                 severity="error" if service.desired_replicas == 1 else "warning",
                 summary=f"{name} was killed or crashed at least {KILLS} times in an hour",
-                cause=ended.reason if ended is not None else "",
+                cause=cause,
+                fix=fix,
                 command=f"zlayer why {name}",
                 deployment=service.deployment,
                 services=(name,),
             )
+
+
+def _explain_kill(view: AllocationView, observed: ObservedDeployment) -> tuple[str, str]:
+    """Return how the replica last ended, and the advice for that."""
+    allocation, status = view.allocation, view.status
+    if status is None or (ended := status.exit or status.last_exit) is None:
+        return "", ""
+    text, reason = read_exit(view, ended, observed.record.spec.services[allocation.service])
+    place = replace(observed.place(allocation.service), number=allocation.replica)
+    return text, reason.fix or advise(reason.kind, place_of(reason, place))
 
 
 def find_failing_dns(status: ClusterStatus, _now: float) -> Iterator[Finding]:

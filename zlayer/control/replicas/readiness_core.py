@@ -10,9 +10,13 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from zlayer.control.nodes.node_reports import NodeReports
-from zlayer.model.allocation import WAITS_FOR_VOLUME, AllocationView
+from zlayer.model.advice_core import TOO_LARGE_FIX
+from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Stop
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.node import NodeStats
+
+_CLOSED = ("volume-locked", "volume-missing")  # kinds of waits that the end of a move or restore ends
 
 
 def is_serving(view: AllocationView) -> bool:
@@ -62,7 +66,7 @@ def is_coming(view: AllocationView) -> bool:
     allocation, status = view.allocation, view.status
     if allocation.attempt > 1 or allocation.desired == "frozen" or view.silent_since is not None:
         return False
-    if allocation.unplaced and not allocation.unplaced.startswith(WAITS_FOR_VOLUME):
+    if allocation.unplaced and read_message(allocation.unplaced, allocation.unplaced_reason)[1].kind not in _CLOSED:
         return False
     return status is None or (status.phase not in ("stopping", "stopped") and status.health in ("unknown", "starting"))
 
@@ -152,7 +156,7 @@ def why_not_ready(view: AllocationView, stats: Sequence[NodeStats]) -> str:
     if is_ready(view, stats):
         return ""
     if allocation.node is None:
-        fix = ". Try: reduce `resources`, or add a larger node" if allocation.is_too_large else ""
+        fix = f". Try: {TOO_LARGE_FIX}" if allocation.is_too_large else ""
         return f"no node: {allocation.unplaced}{fix}" if allocation.unplaced else "waits for a node"
     if view.silent_since is not None:
         return why_unknown(view)

@@ -2,12 +2,15 @@
 
 import msgspec
 
+from zlayer.control.diagnosis.reasons_core import find_failure
 from zlayer.control.replicas.readiness_core import is_healthy, is_prepared, why_not_ready
 from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.control.rollout.service_core import Groups, ServiceState, is_available, is_ready_or_frozen, must_wait
 from zlayer.control.rollout.startup_core import crash_count, has_crashed_since, has_data, is_data_changing
 from zlayer.model.allocation import AllocationView
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Service
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import replica_name
 from zlayer.model.records import RolloutRecord
 
@@ -46,21 +49,23 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         record = msgspec.structs.replace(record, progress_at=now, is_unproven=goal == 0)
         if state.rolled_back_from is not None:
             return msgspec.structs.replace(record, state="rolled-back"), ""
-        return msgspec.structs.replace(record, state="done", message=""), ""
+        return msgspec.structs.replace(record, state="done", message="", reason=None), ""
     if record.state == "failed":
         return record, ""
-    why = _why_failed(state, groups, goal, record, now) or (state.site.failure if state.site is not None else "")
+    why, reason = _why_failed(state, groups, goal, record, now)
+    if not why and state.site is not None:
+        why, reason = state.site.failure, Reason(fix=state.site.fix or read_message(state.site.failure)[1].fix)
     if not why:
         return record, ""
     why += _describe_full_disks(state, groups)
     may_roll_back = state.spec.update.auto_rollback and (state.site is None or state.site.may_roll_back)
     if not may_roll_back or not state.can_roll_back or state.rolled_back_from is not None:
-        return msgspec.structs.replace(record, state="failed", message=why), ""
+        return msgspec.structs.replace(record, state="failed", message=why, reason=reason), ""
     # A replica that migrates its data must not be stopped halfway, however long that takes.
     if state.others.is_data_changing or is_data_changing(state.spec, groups.current, state.revision):
         text = f"{why}. No roll-back yet: a new replica may be changing its data"
         return (record if record.message else msgspec.structs.replace(record, message=text)), ""
-    return msgspec.structs.replace(record, state="failed", message=why), why
+    return msgspec.structs.replace(record, state="failed", message=why, reason=reason), why
 
 
 def _has_worked_on_data(state: ServiceState, groups: Groups, now: float) -> bool:
@@ -72,19 +77,23 @@ def _has_worked_on_data(state: ServiceState, groups: Groups, now: float) -> bool
     return any(is_healthy(view) if has_check else is_available(view, state, now) for view in groups.current)
 
 
-def _why_failed(state: ServiceState, groups: Groups, goal: int, record: RolloutRecord, now: float) -> str:
-    """Return why the revision has failed, for people; empty: it has not."""
+def _why_failed(
+    state: ServiceState, groups: Groups, goal: int, record: RolloutRecord, now: float
+) -> tuple[str, Reason]:
+    """Return why the revision has failed, for people and as a value; an empty text: it has not."""
     if state.spec is None:
-        return ""
+        return "", Reason()
     is_waiting = len(groups.current) < goal or any(view.allocation.desired == "prepared" for view in groups.current)
     if state.gate.state == "failed" and is_waiting and must_wait(state, groups):
-        return f"{state.deployment}.{state.service} did not start: {state.gate.why}"
+        return f"{state.deployment}.{state.service} did not start: {state.gate.why}", Reason(service=state.service)
     for view in groups.current:
         name = replica_name(state.deployment, state.service, view.allocation.replica)
         if _cannot_start(view, record, state.spec):
-            return f"{name} cannot start: {why_not_ready(view, state.stats)}"
+            return f"{name} cannot start: {why_not_ready(view, state.stats)}", find_failure(view, state.spec)
         if _is_crashing(view, record, state):
-            return f"{name} crashed {crash_count(view)} times: {why_not_ready(view, state.stats)}"
+            return f"{name} crashed {crash_count(view)} times: {why_not_ready(view, state.stats)}", find_failure(
+                view, state.spec
+            )
     late = next(
         (
             view
@@ -95,10 +104,11 @@ def _why_failed(state: ServiceState, groups: Groups, goal: int, record: RolloutR
         None,
     )
     if late is None:
-        return ""
+        return "", Reason()
     name = replica_name(state.deployment, state.service, late.allocation.replica)
     deadline_s = state.spec.update.healthy_deadline_s
-    return f"{name} was not ready within {deadline_s:g} s: {why_not_ready(late, state.stats)}"
+    why = f"{name} was not ready within {deadline_s:g} s: {why_not_ready(late, state.stats)}"
+    return why, find_failure(late, state.spec)
 
 
 def _describe_full_disks(state: ServiceState, groups: Groups) -> str:

@@ -233,9 +233,10 @@ class RolloutController:
         key, rollout = service_key(snapshot.key, state.service), snapshot.rollouts.get(state.service)
         guard = self._tables.rollouts.compare(rollout or Found(key, None, 0))
         failed = self._tables.rollouts.op_put(key, next_step.rollout)
+        reason = next_step.rollout.reason
         try:
             extra = (guard, failed, *self._unmark_good(snapshot))
-            await self._admission.roll_back(snapshot.record, good, next_step.roll_back, extra, state.service)
+            await self._admission.roll_back(snapshot.record, good, next_step.roll_back, extra, state.service, reason)
         except (ConflictError, AddressesExhaustedError, TooLargeError) as exc:
             log.warning("roll back not possible", extra={"deployment": snapshot.key, "why": str(exc)})
             return str(exc)

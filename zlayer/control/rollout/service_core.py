@@ -7,8 +7,9 @@ import msgspec
 from zlayer.control.replicas.dependencies_core import OPEN, Gate
 from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone, is_healthy, is_ready
 from zlayer.control.rollout.startup_core import Others, has_image_volume
-from zlayer.model.allocation import STATE_UNWRITTEN, AllocationView
+from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service, Stop
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
 from zlayer.model.records import RolloutRecord, SiteCheck
@@ -118,12 +119,16 @@ def is_stuck_on_full_disk(view: AllocationView, state: ServiceState) -> bool:
     never_had_image = status.attempt > 1 and status.last_exit is not None and not status.image_digest
     has_failed = never_had_image or _has_failed_in_rollout(view, state)
     could_start_elsewhere = has_failed and any(not one.full_disk for one in state.stats)
-    cannot_write = status.phase == "pulling" and status.message.startswith(STATE_UNWRITTEN) and allocation.attempt == 1
+    cannot_write = status.phase == "pulling" and _cannot_write_state(status) and allocation.attempt == 1
     if not (could_start_elsewhere or cannot_write):
         return False
     is_bound = state.spec is not None and any(volume.name for volume in state.spec.volumes)
     may_have_data = allocation.inherits_data or state.has_own_data or is_bound
     return not may_have_data and any(node.full_disk for node in state.stats if node.node == allocation.node)
+
+
+def _cannot_write_state(status: AllocationStatus) -> bool:
+    return read_message(status.message, status.reason)[1].kind == "state-unwritten"
 
 
 def _has_failed_in_rollout(view: AllocationView, state: ServiceState) -> bool:
@@ -136,7 +141,7 @@ def _has_failed_in_rollout(view: AllocationView, state: ServiceState) -> bool:
     if status is None or state.spec is None or rollout is None or rollout.state != "rolling" or view.is_completed:
         return False
     is_new = rollout.started_at <= allocation.created_at < rollout.progress_at + state.spec.update.healthy_deadline_s
-    has_failed = allocation.attempt > 1 or status.message.startswith(STATE_UNWRITTEN)
+    has_failed = allocation.attempt > 1 or _cannot_write_state(status)
     return is_new and has_failed and status.phase != "running"
 
 

@@ -104,4 +104,4 @@ def describe_failure(
     fix = f"zlayer logs {deployment}; {undo}if that answer is intended, give {front} `health: {{first_request: false}}`"
     if _may_be_loading(answer):
         fix += f"; if the app needs longer to start, raise `update.healthy_deadline` of {front}"
-    return SiteCheck(before=check.before, failure=f"{text}. Try: {fix}", may_roll_back=may_roll_back)
+    return SiteCheck(before=check.before, failure=f"{text}. Try: {fix}", may_roll_back=may_roll_back, fix=fix)

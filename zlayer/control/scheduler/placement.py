@@ -196,10 +196,16 @@ class Scheduler:
         limits it is about: a later revision may ask for less."""
         allocation, result = decision.allocation.value, decision.result
         if result.node is not None:
-            return msgspec.structs.replace(allocation, node=result.node, unplaced="", is_too_large=False)
+            return msgspec.structs.replace(
+                allocation, node=result.node, unplaced="", unplaced_reason=None, is_too_large=False
+            )
         revision = self._revision_of_service(decision) if result.is_too_large else allocation.revision
         return msgspec.structs.replace(
-            allocation, revision=revision, unplaced=result.why, is_too_large=result.is_too_large
+            allocation,
+            revision=revision,
+            unplaced=result.why,
+            unplaced_reason=result.reason,
+            is_too_large=result.is_too_large,
         )
 
     def _revision_of_service(self, decision: PlacementDecision) -> int:

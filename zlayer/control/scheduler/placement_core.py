@@ -15,20 +15,21 @@ number. Otherwise no update could start before the old replicas have stopped.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
 from zlayer.config import SchedulerLimits
-from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity, ResourceRequest
+from zlayer.control.scheduler.node_capacity_core import NodeCapacity, ReplicaIdentity, ResourceRequest
 from zlayer.control.scheduler.node_index_core import NodeIndex, PlacementRequest, Reservation
 from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation
+from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Resources, Service
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.node import NodeRecord
+from zlayer.model.node import NodeRecord, describe_mismatch
 from zlayer.model.storage.data import PROOF_LABEL, SEED_LABEL
 from zlayer.model.storage.host_folders import folder_keys
-from zlayer.model.storage.volumes import VolumeKey, image_volume_key, is_image_volume, volume_keys
+from zlayer.model.storage.volumes import DATA_MISSING, VolumeKey, image_volume_key, is_image_volume, volume_keys
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,6 +87,7 @@ class PlacementResult(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""  # name of the node
     is_too_large: bool = False  # the replica would not fit even on an empty node
     rejection: str = ""  # why the node with its volumes does not take it
+    reason: Reason = Reason()  # of `why`, if the replica has no node
 
 
 def requested_resources(service: Service, limits: SchedulerLimits, *, is_preview: bool = False) -> ResourceRequest:
@@ -152,9 +154,10 @@ def place_on(
         for replica in pending:
             folders = folder_keys(replica.service, replica.deployment, replica.replica)  # known after a restore
             keys = (*replica.volumes, *(key for key in folders if key in volumes or key in busy))
-            busy_volume = next((f"{'/'.join(key[1:])} {busy[key]}" for key in keys if key in busy), "")
-            if busy_volume:
-                results.append(PlacementResult(id=replica.id, node=None, why=f"{WAITS_FOR_VOLUME} {busy_volume}"))
+            if (closed := next((key for key in keys if key in busy), None)) is not None:
+                why = f"{WAITS_FOR_VOLUME} {'/'.join(closed[1:])} {busy[closed]}"
+                reason = Reason(kind="volume-missing" if busy[closed] == DATA_MISSING else "volume-locked")
+                results.append(PlacementResult(id=replica.id, node=None, why=why, reason=reason))
                 continue
             homes = {key: home for key in keys if (home := bound.get(key) or volumes.get(key)) is not None}
             result = _place_one(replica, index, homes)
@@ -185,8 +188,9 @@ def _place_one(pending: PendingReplica, index: NodeIndex, homes: Mapping[VolumeK
         why = "it replaces a replica there, although the disk is full"
         return PlacementResult(id=pending.id, node=full.record.id, why=why, name=full.record.name)
     if best is None:
-        why = index.describe_rejections(request)
-        return PlacementResult(id=pending.id, node=None, why=why, is_too_large=index.is_too_large(request))
+        why, is_too_large = index.describe_rejections(request), index.is_too_large(request)
+        reason = Reason() if is_too_large else _find_drained(index.nodes.values(), request)
+        return PlacementResult(id=pending.id, node=None, why=why, is_too_large=is_too_large, reason=reason)
     index.reserve(best, request)
     count = len(index.sorted_nodes(placement).entries)
     which = "fullest" if placement.strategy == "pack" else "best"
@@ -202,14 +206,38 @@ def _place_at_data(
     names = {node: known[node].record.name if node in known else "a node that was removed" for node in homes.values()}
     volumes = ", ".join(f"{_volume_name(key)} on {names[node]}" for key, node in homes.items())
     volumes = f"volume{'s' if len(homes) > 1 else ''} {volumes}"
+    volume = "/".join(min(homes, key=lambda key: homes[key] in known)[1:])  # one that is lost, if there is any
     if len(names) > 1 or not known:
         why = ", but no node has them all; to give one up: zlayer volume release" if len(names) > 1 else ""
-        return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}")
+        reason = Reason(kind="volumes-apart" if len(known) == len(names) else "volume-node-removed", volume=volume)
+        return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}", reason=reason)
     (home,) = known.values()
     if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):
-        return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}, which {why}", rejection=why)
+        reason, text = _explain_home(home, volume), f"waits for {volumes}, which {why}"
+        return PlacementResult(id=pending.id, node=None, why=text, rejection=why, reason=reason)
     index.reserve(home, request)
     return PlacementResult(id=pending.id, node=home.record.id, why=f"its data is in {volumes}", name=home.record.name)
+
+
+def _find_drained(nodes: Iterable[NodeCapacity], request: PlacementRequest) -> Reason:
+    """Return the reason for a drained or cordoned node that could take the replica; no kind: there is none."""
+    for node in nodes:
+        is_closed = node.record.is_drained or node.record.is_cordoned
+        if is_closed and not (describe_mismatch(node.record, request.placement) or request.why_rejected(node)):
+            return _undrain(node.record.name)
+    return Reason()
+
+
+def _explain_home(home: NodeCapacity, volume: str) -> Reason:
+    """Return why the node with a replica's volume does not take it."""
+    if home.record.is_drained or home.record.is_cordoned:
+        return _undrain(home.record.name, volume)
+    kind = "volume-node-unfit" if home.is_alive and not home.blocked_reason else "volume-node-away"
+    return Reason(kind=kind, node=home.record.name, volume=volume)
+
+
+def _undrain(node: str, volume: str = "") -> Reason:
+    return Reason(kind="node-drained", fix=f"zlayer node undrain {node}", node=node, volume=volume)
 
 
 def _volume_name(key: VolumeKey) -> str:

@@ -7,13 +7,12 @@ from typing import TypeAlias, TypeVar
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.diagnosis.observed_core import LOOPBACK, ObservedDeployment
 from zlayer.control.jobs.job_status_core import list_held
 from zlayer.control.nodes.node_reports import read_reports
 from zlayer.control.rollout.deployment_core import list_newer_services
 from zlayer.control.scaling.load_core import Measurements, read_measurements
 from zlayer.control.status.status_core import (
-    LOOPBACK,
-    ObservedDeployment,
     describe_deployment,
     describe_progress,
     describe_service,
@@ -22,6 +21,7 @@ from zlayer.control.status.status_core import (
 from zlayer.errors import NotFoundError
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, KnownNames, ServiceDetails
+from zlayer.model.deploy_command_core import name_deploy_command
 from zlayer.model.edge.cache import PurgeView
 from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.ids import NodeId
@@ -295,6 +295,7 @@ class Deployments:
         if record.rolled_back_from is not None:
             failed = cache.find(tables.revisions, *revision_key(key, record.rolled_back_from)).value
             restored = cache.find(tables.revisions, *revision_key(key, record.restores or 0)).value
+        sent = failed or cache.find(tables.revisions, *revision_key(key, record.revision)).value
         return ObservedDeployment(
             record=record,
             scales=self._by_service(tables.scale).get(key, {}),
@@ -315,6 +316,7 @@ class Deployments:
             dns_hosts=self._dns_hosts(),
             note=self._find_note(record),
             expires_at=self._find_expiry(record),
+            deploy_command=name_deploy_command(sent.spec, sent.file) if sent else name_deploy_command(record.spec, ""),
         )
 
     def _find_held_runs(self, key: str) -> Mapping[str, Collection[int]]:

@@ -1,20 +1,17 @@
-"""Describes the state of deployments, services and replicas for the API and the command line. Pure.
+"""Describes the state of deployments, services and replicas for the API and the command line. Pure."""
 
-A service is `pending` (no replica of this revision yet), `deploying` (a rollout or a change of scale is in progress),
-`ready`, `degraded` (the rollout has finished, and fewer replicas are ready than wanted), `failed`, `rolled-back`,
-`stopped` (no replicas wanted) or `deleting`. A deployment has the state of its worst service.
-"""
-
-import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from zlayer.config import Config
+from zlayer.control.diagnosis.causes_core import find_first_fix
+from zlayer.control.diagnosis.listeners_core import find_unbound
+from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
+from zlayer.control.diagnosis.service_core import advise_on_roll_back, list_conditions
 from zlayer.control.jobs import job_status_core
 from zlayer.control.replicas.dependencies_core import longest_start_s
 from zlayer.control.replicas.readiness_core import is_gone, is_ready, why_not_ready, why_unknown
-from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.control.rollout.canary_core import why_held
 from zlayer.control.scaling.load_core import (
     Measurements,
@@ -25,11 +22,11 @@ from zlayer.control.scaling.load_core import (
     rps_of,
 )
 from zlayer.control.status.scale_view_core import scale_view
+from zlayer.control.status.state_core import find_state, find_worst_state
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import (
     DeploymentDetails,
     DeploymentProgress,
-    DeploymentState,
     DeploymentSummary,
     EndpointView,
     ReplicaView,
@@ -41,53 +38,21 @@ from zlayer.model.edge.cache import CacheView, sum_traffic
 from zlayer.model.edge.direct_path import describe_path
 from zlayer.model.edge.dns_zones import UNUSED, DnsHostRecord
 from zlayer.model.ids import NodeId, replica_name
-from zlayer.model.jobs import JobRecord, RunRecord, has_runs
-from zlayer.model.node import AllocationUsage, NodeRecord, NodeStats
+from zlayer.model.jobs import has_runs
+from zlayer.model.node import AllocationUsage, NodeStats
 from zlayer.model.plan import RevisionView
 from zlayer.model.records import (
     DeploymentRecord,
-    PauseRecord,
     RevisionRecord,
-    RolloutRecord,
-    ScaleRecord,
     VirtualAddress,
 )
 from zlayer.model.security.certificates import service_host
-from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.storage.written_data import find_database
 from zlayer.model.verdict_core import judge_revision, judge_service
 from zlayer.model.workload import fingerprint
 from zlayer.spec import differences
 
-_WORST_FIRST: tuple[DeploymentState, ...] = ("deleting", "failed", "deploying", "degraded", "rolled-back", "ready")
 _SETTLED = frozenset({"ready", "failed", "rolled-back", "stopped"})
-
-
-LOOPBACK = "127.0.0.1"
-
-
-class ObservedDeployment(msgspec.Struct, frozen=True, kw_only=True):
-    """All records of one deployment, and of the nodes. Mappings are by service or node."""
-
-    record: DeploymentRecord
-    scales: Mapping[str, ScaleRecord] = {}
-    pauses: Mapping[str, PauseRecord] = {}
-    rollouts: Mapping[str, RolloutRecord] = {}
-    addresses: Mapping[str, VirtualAddress] = {}
-    views: Mapping[str, Sequence[AllocationView]] = {}  # of replicas
-    jobs: Mapping[str, JobRecord] = {}
-    runs: Mapping[str, Sequence[RunRecord]] = {}  # by number
-    held_runs: Mapping[str, Collection[int]] = {}  # see `list_held`; empty unless a service waits for its data
-    stats: tuple[NodeStats, ...] = ()
-    troubled: Sequence[NodeStats] | None = None  # those of `stats` that do not serve every endpoint; None: may be all
-    nodes: Mapping[NodeId, NodeRecord] = {}
-    measurements: Measurements | None = None  # computed from `stats`; None: not computed yet
-    host: str = LOOPBACK  # where people reach the nodes from outside
-    failed: Mapping[str, Service] = {}  # services of the revision that failed and was rolled back
-    newer_services: tuple[str, ...] = ()  # see `DeploymentDetails`
-    dns_hosts: Mapping[str, DnsHostRecord] = {}  # by host, of all deployments
-    note: str = ""  # of the deploy that the current revision stems from
-    expires_at: float | None = None  # of a preview
 
 
 def summarize_deployment(observed: ObservedDeployment, now: float, config: Config) -> DeploymentSummary:
@@ -117,7 +82,7 @@ def describe_progress(observed: ObservedDeployment, now: float, config: Config) 
 
 def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDetails]) -> DeploymentDetails:
     record = observed.record
-    state = _worst_state(record, services)
+    state = find_worst_state(record, services)
     message = next((service.message for service in services if service.status == state and service.message), "")
     if state == "rolled-back":  # the failed service may not exist any more
         message = message or record.rolled_back_because
@@ -142,6 +107,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         rolled_back_because=record.rolled_back_because,
         newer_services=observed.newer_services,
         message=message,
+        fix=find_first_fix(record.spec, services) if record.rolled_back_from is None else advise_on_roll_back(observed),
         healthy_deadline_s=longest_start_s(record.spec.services)
         + max(
             (
@@ -177,21 +143,20 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     if not service.health.first_request:  # the nodes may not know yet that it was turned off
         replicas = [msgspec.structs.replace(replica, answer_error="") for replica in replicas]
     wanted = observed.scales[name].wanted if name in observed.scales else 0
+    conditions = list_conditions(Survey(observed=observed, now=now, config=config), name)
     if has_runs(service):
         state, message = job_status_core.job_state(
             record, service, observed.jobs.get(name), observed.runs.get(name, ()), observed.held_runs.get(name, ())
         )
     else:
-        state, message = _service_state(observed, name, views, workload, wanted, config)
+        state, message = find_state(observed, name, views, conditions)
     completed = sum(view.is_completed and view.allocation.workload == workload for view in views)
     pause = observed.pauses.get(name)
     maintenance = pause.maintenance if pause is not None else None
     held_reason, awaits_decision = why_held(observed.rollouts.get(name), record.spec.name, record.revision)
     dns_hosts = [] if record.deleting else _find_dns_hosts(service, observed.dns_hosts)
     why_unbound, unbound = (
-        _find_unbound(service, observed.addresses.get(name), observed.stats, config)
-        if state == "degraded"
-        else ("", "")
+        find_unbound(service, observed.addresses.get(name), observed.stats, config) if state == "degraded" else ("", "")
     )
     details = ServiceDetails(
         name=name,
@@ -231,6 +196,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         in_maintenance=maintenance is not None,
         depends=tuple(dependency.service for dependency in service.depends),
         database=database.engine if (database := find_database(service)) is not None else "",
+        conditions=conditions,
         dns_problems=tuple(entry.problem for entry in dns_hosts if entry.problem),
         dns_pending=tuple(entry.host for entry in dns_hosts if not entry.problem and not entry.present),
     )
@@ -338,153 +304,6 @@ def _describe_activity(view: AllocationView, stats: Sequence[NodeStats]) -> str:
     if view.allocation.yielding_since is not None and is_ready(view, stats):
         return "keeps serving until no request is open, then it is replaced"
     return why_not_ready(view, stats)
-
-
-def _service_state(
-    observed: ObservedDeployment, name: str, views: Sequence[AllocationView], workload: str, wanted: int, config: Config
-) -> tuple[DeploymentState, str]:
-    record, rollout = observed.record, observed.rollouts.get(name)
-    if record.deleting:
-        return "deleting", f"{len(views)} replicas left" if views else ""
-    live = [view for view in views if view.allocation.desired != "stopped" and view.allocation.draining_since is None]
-    frozen = [view for view in live if view.allocation.desired == "frozen"]
-    waiting = [view for view in live if not is_ready(view, observed.stats) and view not in frozen]
-    waiting = [view for view in waiting if not view.is_completed]
-    reason = _first_problem(waiting, observed.stats)
-    if rollout is None or rollout.revision != record.revision:
-        has_started = any(view.allocation.workload == workload for view in live)
-        return ("deploying" if has_started else "pending"), reason
-    if rollout.state == "failed":
-        return "failed", rollout.message or reason
-    is_moving = len(live) != wanted or len(views) != len(live)
-    if rollout.state == "rolling" or is_moving:
-        return "deploying", reason
-    if wanted == 0:
-        is_asleep = observed.scales[name].wakes_to > 0 if name in observed.scales else False
-        return ("ready", "asleep and stopped; a request starts it") if is_asleep else ("stopped", "")
-    if waiting:
-        is_starting = all(view.allocation.attempt == 1 and not _has_exited(view) for view in waiting)
-        never_ready = all(view.status is None or view.status.healthy_since is None for view in waiting)
-        is_new = all(view.allocation.created_at > rollout.progress_at for view in waiting)
-        if any(is_given_up(view, record.spec.services[name]) for view in waiting):
-            return "degraded", f"{reason}; it stays stopped; to start it: zlayer restart {record.spec.name}/{name}"
-        return ("deploying" if is_starting and never_ready and is_new else "degraded"), reason
-    if all(view.is_completed for view in live) and not (
-        rollout.state == "rolled-back" and not is_untouched(observed, name)
-    ):
-        return "ready", "completed"
-    is_awake = not frozen and not any(view.status is not None and view.status.asleep for view in live)
-    if is_awake and (name in record.unset_logins or name in unset_passwords(record)):
-        why = record.unset_logins.get(name)
-        return ("failed", why) if why else ("deploying", "its data gets the login of this revision")
-    if rollout.state == "rolled-back" and not is_untouched(observed, name):
-        return "rolled-back", rollout.message
-    problem = unserved(observed, name, config)
-    troubled = observed.stats if observed.troubled is None else observed.troubled
-    behind = ", ".join(node.shown for node in troubled if node.is_behind)
-    if not problem and frozen:
-        # A reboot also ends frozen containers. The operator wants no running process, so this is not a failure
-        exited = sum(map(_has_exited, frozen))
-        text = f"{len(frozen)} of {len(live)} replicas are frozen{f' ({exited} exited)' if exited else ''}"
-        return "ready", f"{text}; to undo: zlayer thaw {record.spec.name}/{name}"
-    if not problem and live and all(view.status is not None and view.status.asleep for view in live):
-        return "ready", "asleep; a request wakes it"
-    if not problem and behind:
-        return "ready", f"except on {behind}: the proxy there does not apply new routing (see: zlayer events)"
-    return ("degraded", problem) if problem else ("ready", "")
-
-
-def unserved(observed: ObservedDeployment, name: str, config: Config) -> str:
-    """Return why some node does not serve one of the service's endpoints, for people; empty when all are served."""
-    spec = observed.record.spec
-    troubled = observed.stats if observed.troubled is None else observed.troubled
-    if not troubled:
-        return ""
-    return (
-        _find_left_out(spec.name, name, troubled)
-        or _find_unbound(spec.services[name], observed.addresses.get(name), observed.stats, config)[0]
-    )
-
-
-def culprit_of(record: DeploymentRecord) -> str:
-    """Return the service whose failure caused the roll-back; empty: there was none, or its reason names no service."""
-    named = re.search(rf"\b{re.escape(record.spec.name)}\.([^\s.:]+)", record.rolled_back_because)
-    return named[1] if named else ""
-
-
-def is_untouched(observed: ObservedDeployment, name: str) -> bool:
-    """Return whether neither the failed revision nor the roll-back replaced a replica of the service."""
-    failed = observed.failed.get(name)
-    if failed is None or name == culprit_of(observed.record):
-        return False
-    return fingerprint(failed) == fingerprint(observed.record.spec.services[name])
-
-
-def _find_left_out(deployment: str, service: str, stats: Sequence[NodeStats]) -> str:
-    """Return why a node's proxy does not serve one of the endpoints; empty: all are served."""
-    for node in stats:
-        for endpoint in node.left_out:
-            if (endpoint.deployment, endpoint.service) == (deployment, service):
-                return (
-                    f"endpoint {endpoint.endpoint} is not served: the proxy of {node.shown} refuses it ({endpoint.why})"
-                )
-    return ""
-
-
-def _find_unbound(
-    service: Service, virtual_address: VirtualAddress | None, stats: Sequence[NodeStats], config: Config
-) -> tuple[str, str]:
-    """Return why a node cannot listen for one of the endpoints, and on which ADDRESS:PORT; empty: all nodes can."""
-    public = {
-        endpoint.listen or (config.https_port if endpoint.protocol == "https" else config.http_port)
-        for endpoint in service.endpoints
-        if endpoint.is_public and not endpoint.listen_address
-    }
-    named = {
-        (endpoint.listen_address, endpoint.listen)
-        for endpoint in service.endpoints
-        if endpoint.is_public and endpoint.listen_address
-    }
-    internal = {endpoint.port for endpoint in service.endpoints}
-    addresses = {virtual_address.address4, virtual_address.address6} if virtual_address is not None else set()
-    everyone = {config.public_address4, config.public_address6}
-    for node in stats:
-        for address, port, why in node.unbound:
-            is_on_no_node = (address, port) in named and all(
-                any((address, port) == unbound[:2] for unbound in other.unbound) for other in stats
-            )  # an address belongs to one node: it is enough that this node listens there
-            if is_on_no_node or (address in addresses and port in internal) or (address in everyone and port in public):
-                text = f"{node.shown} cannot listen on {address} port {port}: {why} (see: ss -ltnp sport = :{port})"
-                return text, f"{address}:{port}"
-    return "", ""
-
-
-def _has_exited(view: AllocationView) -> bool:
-    return view.status is not None and view.status.phase in ("stopping", "stopped")
-
-
-def _first_problem(waiting: Sequence[AllocationView], stats: Sequence[NodeStats]) -> str:
-    """Return the problem of the first replica that is not ready; replicas that have failed before count first."""
-    if not waiting:
-        return ""
-    first = min(
-        waiting, key=lambda view: (not _has_exited(view) and view.allocation.attempt == 1, view.allocation.replica)
-    )
-    allocation = first.allocation
-    name = replica_name(allocation.deployment, allocation.service, allocation.replica)
-    return f"{name}: {why_not_ready(first, stats)}"
-
-
-def _worst_state(record: DeploymentRecord, services: Sequence[ServiceDetails]) -> DeploymentState:
-    if record.deleting:
-        return "deleting"
-    states: set[DeploymentState] = {service.status for service in services}
-    if states == {"pending"} or states == {"stopped"}:
-        return states.pop()
-    started: set[DeploymentState] = {"deploying" if state == "pending" else state for state in states}
-    if record.rolled_back_from is not None and started <= {"ready", "rolled-back", "stopped"}:
-        return "rolled-back"
-    return next((state for state in _WORST_FIRST if state in started), "ready")
 
 
 def _describe_endpoint(

@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.base.units import format_size
 from zlayer.config import Config
+from zlayer.control.diagnosis.observed_core import Inspection, ObservedDeployment, Survey
 from zlayer.control.problems.problems import Problems
 from zlayer.control.status.decisions import Decisions
 from zlayer.control.status.status import Deployments
-from zlayer.control.status.status_core import ObservedDeployment
 from zlayer.control.status.why_core import (
     Evidence,
     auth_service_fact,
@@ -21,16 +22,24 @@ from zlayer.control.status.why_core import (
     explain_service,
     explain_url,
 )
-from zlayer.control.status.why_replica_core import Context, newest_of, without_fix
-from zlayer.control.status.why_url_core import Ports, RequestedUrl, find_endpoint, name_fact, parse_url
-from zlayer.errors import InvalidError, NotFoundError, StoreError
+from zlayer.control.status.why_replica_core import newest_of
+from zlayer.control.status.why_url_core import (
+    Ports,
+    RequestedUrl,
+    find_endpoint,
+    name_fact,
+    parse_url,
+    with_deploy_command,
+)
+from zlayer.errors import ForbiddenError, InvalidError, NotFoundError, StoreError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.api import CertificateView
 from zlayer.model.edge.zone import ZONE
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import AllocationId
 from zlayer.model.problems import ProblemView
 from zlayer.model.records import Decision
-from zlayer.model.why import Listening, Resolved, WhyView
+from zlayer.model.why import Listening, Resolved, WhyFact, WhyView
 from zlayer.store import Tables, WatchCache
 
 SHOWN_DECISIONS = 8
@@ -103,7 +112,32 @@ class Diagnostics:
                     raise NotFoundError(f"{name}/{service} has no replica {replica}", fix=f"zlayer status {name}")
                 replica_view = msgspec.structs.replace(view, target=f"{name}/{service}/{replica}")
             view = replica_view
+        view = self._with_largest_users(view, evidence, check_access)
         return _with_decisions(view, evidence)
+
+    def _with_largest_users(
+        self, view: WhyView, evidence: Evidence, check_access: Callable[[str | None], None]
+    ) -> WhyView:
+        """Add who uses the memory of the node on which the explained replica was killed for lack of it."""
+        views = (one for own in evidence.observed.views.values() for one in own)
+        replica = next((one for one in views if one.allocation.id == view.allocation), None)
+        status = replica.status if replica is not None else None
+        exited = (status.exit or status.last_exit) if status is not None else None
+        if replica is None or exited is None or not exited.oom_killed or view.state == "ok":
+            return view
+        service = evidence.observed.record.spec.services.get(replica.allocation.service)
+        if service is None or service.resources.memory_bytes is not None:
+            return view
+        names = self._deployments.names(lambda _: True, with_ids=True).ids
+        try:
+            check_access(None)
+        except ForbiddenError:  # the users are of any deployment
+            return view
+        stats = (one for one in evidence.observed.stats if one.node == replica.allocation.node)
+        usage = sorted(((one.memory_bytes, one.id) for node in stats for one in node.usage), reverse=True)
+        users = [f"{names[key].replace('.', '/')} {format_size(size)}" for size, key in usage[:3] if key in names]
+        fact = WhyFact(name="memory", state="note", text=f"the largest users on {replica.node} now: {', '.join(users)}")
+        return msgspec.structs.replace(view, facts=(*view.facts, fact)) if users else view
 
     async def _explain_url(self, url: RequestedUrl) -> WhyView:
         specs = [
@@ -113,6 +147,8 @@ class Diagnostics:
         ]
         ports = Ports(http=self._config.http_port, https=self._config.https_port)
         match = await asyncio.to_thread(find_endpoint, url, specs, ports)
+        if match.claim is None and (owner := match.deployment or (specs[0].name if len(specs) == 1 else "")):
+            match = with_deploy_command(match, self._deployments.observed(owner).deploy_command)
         if match.claim is None:
             fact = match.facts[-1]
             return WhyView(target=url.url, state="wrong", cause=fact.cause, fix=fact.fix, facts=match.facts)
@@ -146,29 +182,18 @@ class Diagnostics:
 
     async def _read_evidence(self, deployment: str) -> Evidence:
         observed = self._deployments.observed(deployment)
-        key = observed.record.spec.key
         decisions = await self._decisions.list(deployment, limit=_READ_DECISIONS)
-        pauses = self._cache.snapshot(self._tables.pauses)
         revisions = self._deployments.history(deployment)
+        inspection = Inspection(
+            services={(name, one.revision): spec for one in revisions for name, spec in one.spec.services.items()},
+            newest=newest_of(decisions),
+            listening=await self._read_ports(observed),
+        )
         return Evidence(
-            observed=observed,
-            services={
-                (name, revision.revision): spec
-                for revision in revisions
-                for name, spec in revision.spec.services.items()
-            },
-            pauses={pause.key[1]: pause.value for pause in pauses.values() if pause.key[0] == key},
+            survey=Survey(observed=observed, now=self._clock.now(), config=self._config, inspection=inspection),
             certificates=self._certificates(),
+            decisions=decisions,
             problems=self._list_problems(),
-            context=Context(
-                nodes=observed.nodes,
-                stats=observed.stats,
-                decisions=decisions,
-                newest=newest_of(decisions),
-                listening=await self._read_ports(observed),
-                now=self._clock.now(),
-                config=self._config,
-            ),
         )
 
     def _list_problems(self) -> Sequence[ProblemView]:
@@ -199,7 +224,7 @@ def _with_decisions(view: WhyView, evidence: Evidence) -> WhyView:
     _, service, replica = (*view.log_of.split("/"), "", "")[:3]
     related = [
         decision
-        for decision in evidence.context.decisions
+        for decision in evidence.decisions
         if not decision.service or decision.service == service or not service
     ]
     if view.target == view.log_of:
@@ -228,4 +253,6 @@ def _without_repeats(decisions: Sequence[Decision]) -> list[Decision]:
         key = (decision.kind, decision.service, decision.replica, _NUMBERS.sub("", decision.message))
         newest.pop(key, None)
         newest[key] = decision
-    return [msgspec.structs.replace(decision, message=without_fix(decision.message)) for decision in newest.values()]
+    return [
+        msgspec.structs.replace(decision, message=read_message(decision.message)[0]) for decision in newest.values()
+    ]

@@ -1,31 +1,61 @@
-"""Adds the listed problems of a service to the facts of `zlayer why`. Pure."""
+"""Adds to the facts of `zlayer why` what other services and the whole cluster show. Pure."""
 
 from collections.abc import Sequence
 
-from zlayer.model.problems import ProblemView
+from zlayer.control.diagnosis.causes_core import Outage
+from zlayer.model.problems import ProblemView, name_cause_first
 from zlayer.model.why import WhyFact
 
-# The other facts explain these in more detail
-_EXPLAINED = frozenset({"deploy", "rollout", "service", "replicas", "node", "certificate", "dns"})
+NEEDS = "needs"  # the name of the fact about a needed service
 _NAMES = {"check": "machine", "no-backup": "backup"}
 
 
-def with_problems(facts: Sequence[WhyFact], service: str, problems: Sequence[ProblemView]) -> list[WhyFact]:
-    """Return the facts of DEPLOYMENT/SERVICE with its problems. A full disk comes first, since it causes the others,
-    and so does a broken path, which matters more than other notes."""
-    first: list[WhyFact] = []
-    last: list[WhyFact] = []
-    for problem in problems:
-        if problem.kind not in _EXPLAINED and service.lower() in map(str.lower, problem.services):
-            (first if problem.kind in ("disk", "path") else last).append(_fact(problem, service))
-    return [*first, *facts, *last]
+def with_problems(
+    facts: Sequence[WhyFact], service: str, problems: Sequence[ProblemView], outage: Outage | None
+) -> list[WhyFact]:
+    """Return the facts of DEPLOYMENT/SERVICE with those of its problems that no fact reports yet. A broken path comes
+    first, since it matters more than other notes."""
+    reported = {fact.name for fact in facts if fact.state != "ok"}
+    added = [
+        _fact(problem, service, has_outage=outage is not None)
+        for problem in problems
+        if service.lower() in map(str.lower, problem.services)
+        if not (problem.condition or problem.kind in reported or (outage is not None and problem.id == outage.problem))
+    ]
+    return [*(fact for fact in added if fact.name == "path"), *facts, *(fact for fact in added if fact.name != "path")]
 
 
-def _fact(problem: ProblemView, service: str) -> WhyFact:
+def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
+    summary = problem.summary if has_outage else problem.headline  # the outage gets its own fact
     # The cause of a full disk names other deployments, which the caller may not be allowed to see
-    text = f"{problem.summary}: {problem.cause}" if problem.cause and problem.kind != "disk" else problem.summary
-    fix = f"zlayer logs {service}" if problem.command.startswith("zlayer why") else problem.command
+    text = f"{summary}: {problem.cause}" if problem.cause and problem.kind != "disk" else summary
+    fix = f"zlayer logs {service}" if problem.advice.startswith("zlayer why") else problem.advice
     name = _NAMES.get(problem.kind, problem.kind)
-    if problem.severity == "error" or problem.kind == "job":
+    # A lost node that the service still needs is a condition of its replica
+    if (problem.severity == "error" and problem.kind != "node") or problem.kind == "job":
         return WhyFact(name=name, state="wrong", text=text, cause=text, fix=fix)
     return WhyFact(name=name, state="note", text=text, cause=text if problem.kind == "path" else "", fix=fix)
+
+
+def describe_outage(outage: Outage, service: str, worst: WhyFact, *, may_follow: bool, is_waiting: bool) -> WhyFact:
+    """Return the fact about what DEPLOYMENT/SERVICE needs. It is the cause unless the service's `worst` fact cannot be
+    its effect. `is_waiting`: zlayer itself holds the service back until its needs are met."""
+    deployment, _, own = service.partition("/")
+    is_own = outage.service == own  # its disk or volume
+    name = outage.problem.partition("/")[0] if is_own else NEEDS
+    fix = outage.fix or f"zlayer why {deployment}/{outage.service}"
+    has_effect = bool(worst.cause) and (worst.state in ("wrong", "waits") or worst.name == "path")
+    if has_effect and (may_follow or is_own):
+        is_proven = is_waiting and not is_own
+        cause = (
+            f"{outage.summary}; therefore, {worst.cause}"
+            if is_proven
+            else name_cause_first(outage.summary, worst.cause)
+        )
+        state = "wrong" if outage.severity == "wrong" else worst.state
+        return WhyFact(name=name, state=state, text=outage.summary, cause=cause, fix=fix)
+    if is_own:
+        return WhyFact(name=name, state="wrong", text=outage.summary, cause=outage.summary, fix=fix)
+    is_cause = may_follow and not outage.is_declared
+    cause = f"{outage.summary}; {service} needs {outage.service}" if is_cause else ""
+    return WhyFact(name=name, state="note", text=outage.summary, cause=cause, fix=fix)

@@ -15,7 +15,9 @@ from urllib.parse import quote, unquote, urljoin, urlsplit
 
 import msgspec
 
+from zlayer.base.units import format_duration, format_size
 from zlayer.errors import InvalidError
+from zlayer.model.advice_core import UNKNOWN_DEPLOY
 from zlayer.model.deployment import Deployment, Endpoint
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.edge.cache import FILLS, HITS, MISSES
@@ -64,6 +66,7 @@ class UrlMatch(msgspec.Struct, frozen=True, kw_only=True):
     url: str  # where the endpoint is served, after redirects and with the port
     facts: tuple[WhyFact, ...]
     auth_service: str = ""  # SERVICE.DEPLOYMENT that is asked about the request
+    deployment: str = ""  # without a claim: the one whose file refuses the URL
 
 
 def parse_url(text: str) -> RequestedUrl:
@@ -111,12 +114,13 @@ def find_endpoint(
     if claim is not None:
         fact = _hidden_fact(requested, claim, specs)
         if fact is not None:
-            return UrlMatch(claim=None, url=url, facts=(fact,))
+            return UrlMatch(claim=None, url=url, facts=(fact,), deployment=claim.deployment)
         if redirected := _follow_rule(requested, claim, specs, ports, followed):
             return redirected
         text = f"{claim.deployment}/{claim.service}/{claim.endpoint} serves {_describe_place(claim)}"
         endpoint = _endpoint_of(claim, specs)
-        facts = [*_access_facts(endpoint), *_cors_facts(endpoint), WhyFact(name="route", state="ok", text=text)]
+        facts = [*_access_facts(endpoint), *_limit_facts(endpoint), *_cors_facts(endpoint)]
+        facts.append(WhyFact(name="route", state="ok", text=text))
         if endpoint is not None and endpoint.cache is not None:
             facts.append(_UNKNOWN_CACHE)
         if requested.port is None and port != (443 if requested.scheme == "https" else 80):
@@ -130,6 +134,12 @@ def find_endpoint(
         if redirected is not None:
             return redirected
     return UrlMatch(claim=None, url=url, facts=(_not_found_fact(requested, port, on_port, claims),))
+
+
+def with_deploy_command(match: UrlMatch, command: str) -> UrlMatch:
+    """Return the match with advice that names the project's own command."""
+    facts = (msgspec.structs.replace(fact, fix=fact.fix.replace(UNKNOWN_DEPLOY, command)) for fact in match.facts)
+    return msgspec.structs.replace(match, facts=tuple(facts))
 
 
 def _find_internal(requested: RequestedUrl, specs: Sequence[Deployment]) -> UrlMatch:
@@ -148,7 +158,7 @@ def _find_internal(requested: RequestedUrl, specs: Sequence[Deployment]) -> UrlM
             text = f"{deployment}/{name}/{endpoint.name} on port {port}, for containers of {clients}"
             claim = Claim(listen=port, transport="http", deployment=deployment, service=name, endpoint=endpoint.name)
             if hidden := _hidden_fact(requested, claim, specs):
-                return UrlMatch(claim=None, url=requested.url, facts=(hidden,))
+                return UrlMatch(claim=None, url=requested.url, facts=(hidden,), deployment=deployment)
             return UrlMatch(claim=claim, url=requested.url, facts=(WhyFact(name="route", state="ok", text=text),))
     ports = _join_some([f"{endpoint.port} ({endpoint.name})" for endpoint in services[0].endpoints]) or "none"
     text = f"{deployment}/{name} has no endpoint with port {port}; its ports: {ports}"
@@ -170,7 +180,7 @@ def _hidden_fact(requested: RequestedUrl, claim: Claim, specs: Sequence[Deployme
         state="wrong",
         text=f"`hidden` of {owner} has {prefix}",
         cause=f"{requested.url} is answered with 404: `hidden` of {owner} has {prefix}",
-        fix=f"to serve it, remove {prefix} from `hidden` of {owner}, then: zlayer deploy FILE",
+        fix=f"to serve it, remove {prefix} from `hidden` of {owner}, then: {UNKNOWN_DEPLOY}",
     )
 
 
@@ -192,6 +202,22 @@ def _access_facts(endpoint: Endpoint | None) -> Iterator[WhyFact]:
         elif isinstance(endpoint.auth, OidcAuth):
             login = f"`auth` admits {_join_some(endpoint.auth.users)} after a sign-in with {endpoint.auth.provider}"
         yield WhyFact(name="access", state="ok", text="; ".join(filter(None, (denied, networks, login))))
+
+
+def _limit_facts(endpoint: Endpoint | None) -> Iterator[WhyFact]:
+    """Yield the limits beyond which the proxy refuses requests."""
+    if endpoint is None:
+        return
+    limits, texts = endpoint.limits, []
+    if limits.rate is not None:
+        rate = f"{limits.rate.requests} requests in {format_duration(limits.rate.per_s)}"
+        texts.append(f"`limits.rate`: a client gets status 429 beyond {rate}")
+    if limits.max_body_bytes is not None:
+        texts.append(f"`limits.max_body`: status 413 for a body beyond {format_size(limits.max_body_bytes)}")
+    if limits.max_connections is not None:
+        texts.append(f"`limits.max_connections`: {limits.max_connections}")
+    if texts:
+        yield WhyFact(name="limits", state="ok", text="; ".join(texts))
 
 
 def _auth_service(endpoint: Endpoint | None, path: str) -> str:
@@ -364,7 +390,7 @@ def _not_found_fact(requested: RequestedUrl, port: int, on_port: Sequence[Claim]
     else:
         text = f"no endpoint has the host {requested.host} on port {port}"
     similar = (None if requested.host in hosts else elsewhere) or most_similar(requested, same_scheme or http)
-    fix = "add an endpoint with `expose: public`, then: zlayer deploy FILE"
+    fix = f"add an endpoint with `expose: public`, then: {UNKNOWN_DEPLOY}"
     if similar is not None:
         text += f"; the most similar URL is {_claim_url(similar, requested)} of {similar.deployment}/{similar.service}"
         owner = f"{similar.deployment}/{similar.service}"

@@ -33,7 +33,7 @@ from zlayer.data.databases.passwords import ReadValues, restore_passwords
 from zlayer.data.volumes.generations import Generations
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, StoreError, ZlayerError
-from zlayer.link import Nodes
+from zlayer.link import Nodes, is_own_removal
 from zlayer.link.work import (
     CleanRepository,
     ContainerRef,
@@ -234,6 +234,8 @@ class DataBackups:
         try:
             backup = await self._make_in_turn(deployment, service, target or first, is_scheduled=is_scheduled)
         except ZlayerError as exc:
+            if is_own_removal(exc):
+                raise
             if is_scheduled:
                 await self._note_result(deployment, service, started_at, exc.summary)
             elif isinstance(exc, DataBackupError):
@@ -255,7 +257,7 @@ class DataBackups:
             try:
                 made.append(await self._make_in_turn(deployment, service, target, is_scheduled=True))
             except ZlayerError as exc:
-                if self.find_switch(deployment, service):  # the backup stays due
+                if self.find_switch(deployment, service) or is_own_removal(exc):  # the backup stays due
                     return made
                 problems.append(f"target {target}: {exc.summary}" if has_several else exc.summary)
         await self._note_result(deployment, service, started_at, "; ".join(problems))

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 
-from zlayer.base.mounts import WAITS_FOR
 from zlayer.data.standby.standby_core import (
     probe_command,
 )
@@ -11,9 +10,9 @@ from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.data.standby.standby_takeover import Takeover
 from zlayer.data.standby.standby_upkeep import Upkeep
 from zlayer.data.standby.steps_core import Action, CopyState, Facts, Step, next_step
-from zlayer.model.allocation import STATE_UNWRITTEN
 from zlayer.model.election import LeaderRecord
 from zlayer.model.fencing_core import Stopped, find_deadlines, has_stopped
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.storage.standbys import TAKING_OVER
@@ -27,6 +26,7 @@ PROBE_S = 1.0
 OFFER_S = 3.0  # a server that is named as the leader has so long to take the role
 SUSPECT_S = 2.0  # the standby starts to probe when the leader has waited so long for the database's node
 FRESH_S = 10.0  # an older probe proves nothing about the present
+_DISK_FAULTS = ("disk-missing", "state-unwritten")
 
 
 class StandbyStep(Takeover):
@@ -162,8 +162,10 @@ class StandbyStep(Takeover):
             return ""
         statuses = [view.status for view in self._list_replicas(node) if view.status is not None]
         ends = (status.exit or status.last_exit for status in statuses if status.phase != "running")
-        texts = (*(status.message for status in statuses), *(ended.reason for ended in ends if ended))
-        disk = next((text for text in texts if text.startswith((WAITS_FOR, STATE_UNWRITTEN))), stats.full_disk)
+        messages = [(status.message, status.reason) for status in statuses]
+        messages += [(ended.reason, ended.meaning) for ended in ends if ended]
+        faults = (text for text, stored in messages if read_message(text, stored)[1].kind in _DISK_FAULTS)
+        disk = next(faults, stats.full_disk)
         return disk or ("it is drained" if own.is_drained else "")
 
 

@@ -19,6 +19,7 @@ from zlayer.data.standby.standby_parts import StandbyParts, remove_copy
 from zlayer.data.standby.standby_records import WATCH_S, Observations
 from zlayer.data.standby.standby_steps import CHECK_S, ProbeStep, StandbyStep
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
+from zlayer.link import is_own_removal
 from zlayer.link.work import EndWaiting
 from zlayer.model.deployment import Deployment
 from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
@@ -192,6 +193,8 @@ class Standbys:
             async with asyncio.timeout(TURN_S):
                 return await step.run()
         except (ZlayerError, TimeoutError) as exc:
+            if isinstance(exc, ZlayerError) and is_own_removal(exc):
+                raise
             if not isinstance(step, StandbyStep) or (fresh := self._create_step(key, StandbyStep)) is None:
                 raise
             state = self._records()[key].value.state
@@ -272,7 +275,11 @@ class Standbys:
         service = deployed.value.spec.services.get(key[1]) if deployed is not None else None
         is_wanted = service is not None and service.standby is not None and service.standby.synchronous
         has_one_copy = is_wanted and not record.is_synchronous
+        replicas = replica_views(self._cache, self._tables).get((key[0], key[1]), ())
+        statuses = [view.status for view in replicas if view.status is not None and view.silent_since is None]
+        running = [status for status in statuses if status.phase == "running"]
         return StandbyView(
+            is_unchecked=record.state == "interrupted" and bool(running) and not any(one.is_ready for one in running),
             is_synchronous=record.is_synchronous,
             why_one_copy=(record.why_one_copy or "the standby catches up") if has_one_copy else "",
             backlog_bytes=record.backlog_bytes if record.state == "streaming" else 0,

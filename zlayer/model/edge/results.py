@@ -25,3 +25,4 @@ class FailingPath(msgspec.Struct, frozen=True):
     requests: int
     errors: int  # with a status 5xx
     failed_at: float = 0.0  # Unix seconds of the last error
+    failed_before: int = 0  # errors with the revisions before, if the path has not worked with those either

@@ -85,3 +85,5 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     backlog_bytes: int = 0  # write-ahead log that it has to replay before it takes over
     failover: str = ""  # the last failover, with what it may have lost
     failover_at: float = 0.0  # Unix seconds
+    # It counts as interrupted only because the database, which reports its progress, runs but is not ready
+    is_unchecked: bool = False

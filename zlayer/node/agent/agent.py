@@ -56,6 +56,7 @@ from zlayer.node.agent.orphans import Orphans
 from zlayer.node.agent.replica.init_steps import step_container
 from zlayer.node.agent.replica.isolated_container import isolated_container, without_lost_container
 from zlayer.node.agent.replica.replica import Replica
+from zlayer.node.agent.replica.replica_record import reason_of
 from zlayer.node.agent.replica.service_logs import ServiceLogs
 from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.agent.reports import StatsReporter, StatusReporter
@@ -508,7 +509,7 @@ class Agent:
                 await replica.run()
             except (ZlayerError, OSError) as exc:
                 # The state file may not be writable, so the status report carries the reason
-                self._note_status(msgspec.structs.replace(replica.status(), message=str(exc)))
+                self._note_status(msgspec.structs.replace(replica.status(), message=str(exc), reason=reason_of(exc)))
                 raise
             raise _ForgottenError
 

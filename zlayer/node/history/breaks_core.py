@@ -34,6 +34,7 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
     first_error_at: float = 0.0  # the revision's first error, if the path's errors began with it
     has_just_failed: bool = False  # the last answer was an error
     is_inherited: bool = False  # the last answer of the former revision was an error
+    failed_before: int = 0  # errors with the revisions before, if most requests have failed with each of them
 
     @property
     def is_failing(self) -> bool:
@@ -47,6 +48,8 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
         if revision > self.revision:
             if self.answered_in and (self.streak >= PROVING_ANSWERS or 2 * self.errors < self.requests):
                 self.worked_in = min(self.answered_in, revision - 1)
+            is_broken = self.streak < PROVING_ANSWERS and 2 * self.errors > self.requests
+            self.failed_before = self.failed_before + self.errors if is_broken else 0
             self.revision, self.answered_in, self.requests, self.errors, self.streak = revision, 0, 0, 0, 0
             self.begun_at, self.first_error_at, self.is_inherited = at, 0.0, self.has_just_failed
         is_error = status >= HTTPStatus.INTERNAL_SERVER_ERROR

@@ -168,7 +168,14 @@ class Ledger:
             failing.sort(key=lambda item: (not item[1].worked_in, -item[1].revision, -item[1].errors))
             for path, trial in failing[:REPORTED_PATHS]:
                 yield FailingPath(
-                    series, path, trial.revision, trial.worked_in, trial.requests, trial.errors, trial.failed_at
+                    series,
+                    path,
+                    trial.revision,
+                    trial.worked_in,
+                    trial.requests,
+                    trial.errors,
+                    trial.failed_at,
+                    trial.failed_before,
                 )
 
     def store(self) -> None:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import Literal, TypeAlias
 
 import msgspec
@@ -9,7 +10,7 @@ import msgspec
 from zlayer.base.redact import without_controls
 from zlayer.base.units import format_duration
 from zlayer.control.problems.kinds_core import kind_of
-from zlayer.model.problems import Severity
+from zlayer.model.problems import Severity, name_cause_first
 from zlayer.observability.notifications.notices_core import News, Problems, affected_services
 
 Kind: TypeAlias = Literal["info", "success", "failure"]
@@ -34,6 +35,14 @@ class ProblemNote(msgspec.Struct, frozen=True, kw_only=True):
     is_gone: bool = False  # resolved, because the subject was removed or stopped by an operator
     services: tuple[str, ...] = ()  # services that the problem affects
     severity: Severity = "error"
+    fix: str = ""  # see `ProblemView`, as for the next two
+    concurrent: str = ""
+    part_of: str = ""
+
+    @property
+    def headline(self) -> str:
+        """The summary. A first message puts the probable cause before it; a reminder may be outdated in that."""
+        return name_cause_first(self.concurrent if self.state == "new" else "", self.summary)
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,8 +67,10 @@ def create_message(
 ) -> Message:
     """Return one message about all news. `held_back`: number of changes that were not sent in time. `is_last`: the
     target gets no further message for a while."""
-    notes = sorted((_describe(item, problems) for item in news), key=_rank)
-    paragraphs = [_render(note, problems, now) for note in notes[:MAX_PROBLEMS]]
+    entries = sorted((_describe(item, problems) for item in news), key=_rank)
+    listed = {note.id for note in entries}
+    notes = [note for note in entries if note.part_of not in listed or note.state == "resolved"]
+    paragraphs = [_render(note, entries, problems, now) for note in notes[:MAX_PROBLEMS]]
     if len(notes) > MAX_PROBLEMS:
         paragraphs.append(f"and {len(notes) - MAX_PROBLEMS} more: zlayer status")
     if held_back:
@@ -76,12 +87,13 @@ def create_message(
         kind="info" if notes[0].severity == "notice" else "success" if notes[0].state == "resolved" else "failure",
         node=node,
         at=now,
-        problems=tuple(notes),
+        problems=tuple(entries),
     )
 
 
-def _rank(note: ProblemNote) -> tuple[bool, bool, bool, str]:
-    return note.severity == "notice", note.state == "resolved", note.severity != "error", note.id
+def _rank(note: ProblemNote) -> tuple[bool, bool, bool, bool, str]:
+    is_effect = bool(note.part_of or note.concurrent)
+    return note.severity == "notice", note.state == "resolved", note.severity != "error", is_effect, note.id
 
 
 def _without_mentions(text: str) -> str:
@@ -104,6 +116,9 @@ def _describe(news: News, problems: Problems) -> ProblemNote:
         is_gone=problem.is_gone,
         services=problem.services,
         severity=problem.severity,
+        fix=without_controls(problem.fix),
+        concurrent=without_controls(problem.concurrent),
+        part_of=problem.part_of,
     )
 
 
@@ -115,25 +130,44 @@ def _title(notes: Sequence[ProblemNote]) -> str:
     if not present:
         return _solution(notes[0]) if len(notes) == 1 else f"{len(notes)} problems are solved"
     if len(present) == 1:
-        title = f"{'Still: ' if present[0].state == 'open' else ''}{present[0].summary}"
+        title = f"{'Still: ' if present[0].state == 'open' else ''}{present[0].headline}"
     else:
         title = f"{len(present)} problems: {_join_names([note.subject for note in present], 3)}"
     return title if len(present) == len(notes) else f"{title}; {len(notes) - len(present)} solved"
 
 
-def _render(note: ProblemNote, problems: Problems, now: float) -> str:
+def _render(note: ProblemNote, entries: Sequence[ProblemNote], problems: Problems, now: float) -> str:
     if note.resolved_at is not None:
-        return f"{_solution(note)}, after {format_duration(note.resolved_at - note.since)}"
+        return _render_solved(note, note.resolved_at)
     is_old = now - note.since >= 60 and note.severity != "notice"
-    lines = [f"{note.summary}, for {format_duration(now - note.since)}" if is_old else note.summary]
+    lines = [f"{note.headline}, for {format_duration(now - note.since)}" if is_old else note.headline]
     if note.cause:
         lines.append(f"Cause: {note.cause}")
     if note.services and not note.subject.endswith(note.services[0]):
         lines.append(f"Services: {_join_names(note.services, MAX_NAMES)}")
     if down := affected_services(note.id, problems):
         lines.append(f"Without a ready replica: {_join_names(down, MAX_NAMES)}")
+    parts = [part for part in entries if part.part_of == note.id and part.state != "resolved"]
+    if others := [part.summary for part in parts if part.concurrent and part.kind != "service"]:
+        lines.append(f"At the same time: {_join_names(others, MAX_NAMES)}")
+    if note.fix:
+        lines.append(f"Try: {note.fix}")
     if note.command:
         lines.append(f"Type: {note.command}")
+    return "\n".join(lines)
+
+
+def _render_solved(note: ProblemNote, resolved_at: float) -> str:
+    """The message may arrive minutes later, even during the next outage, so it has the times."""
+    lines = [f"{_solution(note)}, after {format_duration(resolved_at - note.since)}"]
+    if outage := kind_of(note.kind).outage:
+        start, end = (datetime.fromtimestamp(at, UTC) for at in (note.since, resolved_at))
+        end_format = "%H:%M:%S" if start.date() == end.date() else "%Y-%m-%d %H:%M:%S"
+        lines.append(f"{outage.format(note.subject)} from {start:%Y-%m-%d %H:%M:%S} to {end:{end_format}} UTC")
+        if note.concurrent:
+            lines.append(f"At the same time: {note.concurrent}")
+        if note.cause:
+            lines.append(f"Cause: {note.cause}")
     return "\n".join(lines)
 
 

@@ -4,7 +4,7 @@ A message is due for what a target does not know yet, which follows from the sto
 sends what the former one did not: a message may arrive twice, but is not lost.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Literal, get_args
 
 import msgspec
@@ -53,10 +53,16 @@ def update_problems(
             after = _update_absent(before, now, limits, is_gone=is_gone)
         if after is not None:
             updated[key] = after
-    return {
+    linked = {
         key: _with_parent(problem, observation.problems.get(key), updated, now, limits)
         for key, problem in updated.items()
     }
+    for part in [part for part in linked.values() if part.part_of and part.keeps_entry and not part.notified]:
+        # Waiting for the cause must not delay the message about its effect
+        parent = linked[part.part_of]
+        if part.absent_since is None and not parent.notified and part.due_at < parent.due_at:
+            linked[part.part_of] = msgspec.structs.replace(parent, due_at=part.due_at)
+    return linked
 
 
 def _while_unknown(before: OpenProblem, now: float) -> OpenProblem:
@@ -74,10 +80,14 @@ def _update_present(before: OpenProblem | None, problem: Problem, now: float, li
         after = msgspec.structs.replace(before, services=services, absent_since=None)
         if problem.is_due and now < before.due_at and not before.part_of:
             after = msgspec.structs.replace(after, due_at=now)
-        if before.notified or now < after.due_at:
+        is_told = any(last.at >= after.due_at for last in before.notified.values())
+        if is_told or (before.notified and before.part_of):
             return after
+        if now < after.due_at and not before.part_of:  # it may end before its message, which then names the cause
+            return msgspec.structs.replace(after, concurrent=problem.concurrent or after.concurrent)
         # The first message has the newest texts
-        texts = {"summary": problem.summary, "cause": cause, "command": problem.command}
+        texts = {"summary": problem.summary, "cause": cause, "command": problem.command, "fix": problem.fix}
+        texts["concurrent"] = problem.concurrent or (after.concurrent if before.part_of else "")
         return msgspec.structs.replace(after, severity=problem.severity, **texts)
     # Solved meanwhile, but no target knows of it yet: the message that is due must not get lost
     is_unreported = before is not None and not before.notified and not before.part_of and before.due_at <= now
@@ -90,6 +100,8 @@ def _update_present(before: OpenProblem | None, problem: Problem, now: float, li
         summary=problem.summary,
         cause=cause,
         command=problem.command,
+        fix=problem.fix,
+        concurrent=problem.concurrent,
         occurrence=problem.occurrence,
         services=problem.services,
         opened_at=before.opened_at if before is not None and is_unreported else since,
@@ -122,13 +134,20 @@ def _with_parent(
         parent = problems.get(problem.part_of)
         if parent is not None and parent.resolved_at is None:
             return problem
-        return msgspec.structs.replace(problem, part_of="", due_at=now + _delay_s(problem.real_kind, limits))
+        delay_s = _delay_s(problem.real_kind, limits)
+        if problem.notified and not (delay_s and problem.absent_since is None):  # a second message would add nothing
+            told_at = min(last.at for last in problem.notified.values())
+            return msgspec.structs.replace(problem, part_of="", due_at=min(problem.due_at, told_at))
+        return msgspec.structs.replace(problem, part_of="", due_at=now + delay_s)
     if present is None or not present.part_of or problem.notified:
         return problem
     parent = problems.get(present.part_of)
-    if parent is None or abs(problem.opened_at - parent.opened_at) > limits.caused_within_s:
+    is_proven = present.keeps_entry and not present.concurrent  # then its start may be much later
+    if parent is None or parent.resolved_at is not None:
         return problem
-    return msgspec.structs.replace(problem, part_of=present.part_of)
+    if abs(problem.opened_at - parent.opened_at) > limits.caused_within_s and not is_proven:
+        return problem
+    return msgspec.structs.replace(problem, part_of=present.part_of, keeps_entry=present.keeps_entry)
 
 
 def next_update_at(problems: Problems, now: float, limits: NoticeLimits) -> float:
@@ -166,7 +185,21 @@ def find_due(
     recent = _recent(delivery, now, limits)
     if len(recent) >= limits.max_messages and not (is_immediate or _find_urgent(news, delivery, problems, now, limits)):
         at = max(at, recent[-limits.max_messages] + limits.window_s)
-    return Due(tuple(news), at)
+    return Due((*news, *_find_entries(target, news, problems, now)), at)
+
+
+def _find_entries(target: str, news: Sequence[News], problems: Problems, now: float) -> Iterator[News]:
+    """Yield the parts of problems that a message lists, although they cause none."""
+    states = {item.id: item.state for item in news}
+    for key, problem in sorted(problems.items()):
+        last = problem.notified.get(target)
+        if not (problem.part_of and problem.keeps_entry):
+            continue
+        if problem.resolved_at is not None:
+            if last is not None and not last.is_resolved:
+                yield News(key, "resolved", now)
+        elif problem.part_of in states and problem.absent_since is None:
+            yield News(key, "new" if last is None or last.is_resolved else "open", now)
 
 
 def _find_urgent(

@@ -204,7 +204,9 @@ class InitSteps:
         assert name is not None  # noqa: S101  (the step has started)
         if not (is_resumed and await self._is_started(name)):
             await self._start(name, with_command(record.state.assignment, action), attachment)
-        await record.change(message=f"init step {step.id} runs: {hide_passwords(' '.join(action.argv))[:200]}")
+        command = hide_passwords(" ".join(action.argv))[:200]
+        is_standby = bool(record.state.assignment.service.follows)  # its only step is zlayer's own script
+        await record.change(message="copies the database" if is_standby else f"init step {step.id} runs: {command}")
         try:
             async with asyncio.timeout(remaining_s(record.state.init, step, services.clock.now())):
                 container_exit = await services.runtime.wait(name)

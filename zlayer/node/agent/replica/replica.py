@@ -14,10 +14,10 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 import msgspec
 
 from zlayer.base.aio import Wakeup, cancel_and_wait
-from zlayer.base.mounts import WAITS_FOR
 from zlayer.errors import InitFailedError, NodeStateError, NotFoundError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, Assignment, EndCause
 from zlayer.model.edge.traffic import FirstRequest
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import ContainerId
 from zlayer.model.network import Attachment
 from zlayer.model.records import Level
@@ -266,7 +266,7 @@ class Replica:
         """Wait until `start_at`. A replica whose disk is missing starts as soon as the disk is back."""
         assignment, last_exit = self.state.assignment, self.state.exit
         remaining_s = max(0.0, assignment.allocation.start_at - self._services.clock.now())
-        if last_exit is None or not last_exit.reason.startswith(WAITS_FOR):
+        if last_exit is None or read_message(last_exit.reason, last_exit.meaning)[1].kind != "disk-missing":
             await self._wake.wait(remaining_s)
             return
         pause_s = max(DISK_CHECK_S, min(3 * self._disk_check_took_s, SLOW_CHECK_S))
@@ -296,10 +296,10 @@ class Replica:
             raise  # the state could not be written, but the attempt did not fail: the caller calls `run` again
         except InitFailedError as exc:
             action = self.state.assignment.service.errors.on_init_failure.action
-            await self._record.failed(str(exc), temporary=action != "fail", cause="init")
+            await self._record.failed(exc, temporary=action != "fail", cause="init")
         except (ZlayerError, OSError) as exc:
             log.warning("attempt failed", extra={"allocation": self._record.id, "why": str(exc)})
-            await self._record.failed(str(exc), temporary=not isinstance(exc, ZlayerError) or exc.temporary)
+            await self._record.failed(exc, temporary=not isinstance(exc, ZlayerError) or exc.temporary)
         except Exception as exc:  # a bug in zlayer must be reported, not retried silently
             log.exception("attempt failed", extra={"allocation": self._record.id})
             await self._record.failed(f"internal error: {type(exc).__name__}: {exc}; see the node's log")

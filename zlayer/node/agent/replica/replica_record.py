@@ -12,8 +12,9 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.errors import ContainerStartError, NodeStateError
+from zlayer.errors import ContainerStartError, DiskMissingError, NodeStateError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, EndCause, ExitRecord
+from zlayer.model.conditions import Reason
 from zlayer.model.ids import AllocationId, ContainerId, container_id
 from zlayer.model.network import Attachment
 from zlayer.model.records import Level, StepTime, decided
@@ -134,6 +135,7 @@ class ReplicaRecord:
             ports=state.ports,
             is_completed=self._is_completed,
             is_grace_ending=state.phase == "stopping" and self._is_grace_ending,
+            reason=Reason(),
         )
 
     @property
@@ -327,12 +329,14 @@ class ReplicaRecord:
         is_fine = is_fine or self._is_completed
         self.note_event("stopped" if was_requested else "exited", exit_record.reason, "info" if is_fine else "warning")
 
-    async def failed(self, reason: str, *, temporary: bool = True, cause: EndCause = "never-started") -> None:
+    async def failed(
+        self, error: Exception | str, *, temporary: bool = True, cause: EndCause = "never-started"
+    ) -> None:
         """Record that the attempt could not start. Raises NodeStateError."""
-        now = self._services.clock.now()
+        now, reason = self._services.clock.now(), str(error)
         if self.is_begun:
             cause = "ended"  # the run's container may have run already
-        exit_record = ExitRecord(reason=reason, at=now, cause=cause, temporary=temporary)
+        exit_record = ExitRecord(reason=reason, at=now, cause=cause, temporary=temporary, meaning=reason_of(error))
         self.note_event("failed", reason, "error", steps=tuple(self.steps))
         await self.change(phase="stopped", health="unknown", healthy_since=None, exit=exit_record, message=reason)
 
@@ -386,3 +390,11 @@ class ReplicaRecord:
         """Add an event about this allocation, dated now or `at`."""
         allocation, now = self.state.assignment.allocation, self._services.clock.now() if at is None else at
         self._services.events.note(decided(allocation, kind, message, at=now, level=level, took_s=took_s, steps=steps))
+
+
+def reason_of(error: Exception | str) -> Reason:
+    """Return what the servers need to know of an error that keeps a replica from starting."""
+    if not isinstance(error, ZlayerError):
+        return Reason()
+    kinds = {DiskMissingError.code: "disk-missing", NodeStateError.code: "state-unwritten"}
+    return Reason(kind=kinds.get(error.code, ""), fix=error.fix)

@@ -1,0 +1,212 @@
+"""Lists the conditions of a service. Pure.
+
+Of equally bad conditions, the one that is nearest to the deployment file comes first, since each step depends on those
+before it. Of the replicas, only the one that is furthest from serving counts.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from zlayer.control.diagnosis.job_core import list_job_conditions
+from zlayer.control.diagnosis.listeners_core import find_unserved
+from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
+from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
+from zlayer.control.diagnosis.replica_core import list_replica_conditions
+from zlayer.control.replicas.readiness_core import is_ready
+from zlayer.model.advice_core import advise, kind_of, make_condition, rank
+from zlayer.model.allocation import AllocationView
+from zlayer.model.conditions import Condition
+from zlayer.model.deployment import Service
+from zlayer.model.former_messages_core import read_message
+from zlayer.model.jobs import has_runs
+from zlayer.model.records import RolloutRecord, ScaleRecord
+from zlayer.model.storage.missing_data_core import waits_for_data
+from zlayer.model.workload import fingerprint
+
+REPLICA_STEPS = ("replica", "node", "start", "process", "health", "routing")
+
+
+def list_conditions(survey: Survey, name: str) -> tuple[Condition, ...]:
+    """Return the conditions of a declared service, the worst first."""
+    return tuple(sorted(_find_conditions(survey, survey.observed.record.spec.services[name]), key=rank))
+
+
+def _find_conditions(survey: Survey, service: Service) -> Iterator[Condition]:
+    observed, name = survey.observed, service.name
+    if condition := check_revision(survey, name):
+        yield condition
+    if observed.record.deleting:
+        return
+    scale, place = observed.scales.get(name), observed.place(name)
+    if has_runs(service):
+        if scale is not None and waits_for_data(scale):
+            yield _describe_no_replicas(survey, service, scale)
+        yield from list_job_conditions(survey, service)
+        return
+    if scale is None:
+        yield make_condition("not-rolled-out", place, f"{place.service} waits for its rollout to start", "nothing yet")
+    elif scale.wanted == 0:
+        yield _describe_no_replicas(survey, service, scale)
+        if not scale.wakes_to:
+            return
+    yield from _check_rollout(survey, name, observed.rollouts.get(name))
+    yield from _check_pause(survey, name)
+    if (view := find_furthest(survey, list_shown(observed, name))) is not None:
+        yield from conditions_of(survey, view)
+    elif scale is not None and scale.wanted and not list_shown(observed, name):
+        yield make_condition("not-created", place, f"{place.service} has no replicas yet", "none yet")
+    if condition := find_unserved(survey, name):
+        yield condition
+    yield from _check_failure(observed, name)
+
+
+# -- replicas ----------------------------------------------------------------------------------------------------------
+
+
+def list_shown(observed: ObservedDeployment, name: str) -> list[AllocationView]:
+    """Return the replicas of a service; those that are stopping only if there are no others."""
+    views = [view for view in observed.views.get(name, ()) if not _has_stopped(view)]
+    staying = [
+        view for view in views if view.allocation.desired != "stopped" and view.allocation.draining_since is None
+    ]
+    return staying or views
+
+
+def find_furthest(survey: Survey, views: Sequence[AllocationView]) -> AllocationView | None:
+    """Return the replica that is furthest from serving requests. Without an inspection, replicas that have served
+    without any trouble are skipped, so that a service with many of them costs little."""
+
+    def distance(view: AllocationView) -> tuple[int, int, int]:
+        worst = min(conditions_of(survey, view), key=rank, default=None)
+        if worst is None:
+            return len(REPLICA_STEPS), 0, view.allocation.replica
+        step = kind_of(worst.kind).step
+        return rank(worst), REPLICA_STEPS.index(step) if step in REPLICA_STEPS else 0, view.allocation.replica
+
+    if survey.inspection is None:
+        views = [view for view in views if not _is_untroubled(survey, view)]
+    return min(views, key=distance, default=None)
+
+
+def conditions_of(survey: Survey, view: AllocationView) -> list[Condition]:
+    """Return the conditions of one replica, in the order of its steps."""
+    service = spec_of(survey, view)
+    return [] if service is None else list(list_replica_conditions(view, service, survey))
+
+
+def spec_of(survey: Survey, view: AllocationView) -> Service | None:
+    """Return what a replica runs, as far as that is known."""
+    allocation = view.allocation
+    current = survey.observed.record.spec.services.get(allocation.service)
+    earlier = survey.inspection.services if survey.inspection is not None else {}
+    is_current = current is not None and fingerprint(current) == allocation.workload
+    return current if is_current else earlier.get((allocation.service, allocation.revision), current)
+
+
+def _is_untroubled(survey: Survey, view: AllocationView) -> bool:
+    status = view.status
+    if status is None or status.last_exit is not None or status.error is not None or status.asleep:
+        return False
+    return is_ready(view, survey.observed.stats)
+
+
+def _has_stopped(view: AllocationView) -> bool:
+    return view.allocation.desired == "stopped" and (view.status is None or view.status.phase == "stopped")
+
+
+# -- the revision ------------------------------------------------------------------------------------------------------
+
+
+def check_revision(survey: Survey, name: str) -> Condition | None:
+    """Return that the deployment is being deleted, or that a roll-back has replaced the service."""
+    observed, record, place = survey.observed, survey.observed.record, survey.observed.place(name)
+    if record.deleting:
+        count = sum(not _has_stopped(view) for views in observed.views.values() for view in views)
+        left = f"{count} replica{'' if count == 1 else 's'} left{survey.age(' after {}', record.updated_at)}"
+        return make_condition(
+            "deleting", place, f"{place.deployment} is being deleted: {left}", f"is being deleted: {left}"
+        )
+    if record.rolled_back_from is None:
+        return None
+    why, reason = read_roll_back(record)
+    if name in reason.kept or is_untouched(observed, name):
+        return None
+    failed = f"revision {record.rolled_back_from} failed"
+    summary = f"{place.service} runs the spec of revision {record.restores} again, because {failed}: {why}"
+    cause = f"{failed}, so the spec of revision {record.restores} runs again: {why}"
+    return make_condition("rolled-back", place, summary, cause, advise_on_roll_back(observed))
+
+
+def advise_on_roll_back(observed: ObservedDeployment) -> str:
+    """Return what to do about the revision that was rolled back."""
+    reason = read_roll_back(observed.record)[1]
+    kind = reason.kind if kind_of(reason.kind).outlasts_replica else "rolled-back"
+    return reason.fix or advise(kind, place_of(reason, observed.place(reason.service)))
+
+
+def is_untouched(observed: ObservedDeployment, name: str) -> bool:
+    """Return whether neither the failed revision nor the roll-back replaced a replica of the service."""
+    failed = observed.failed.get(name)
+    if failed is None or name == read_roll_back(observed.record)[1].service:
+        return False
+    return fingerprint(failed) == fingerprint(observed.record.spec.services[name])
+
+
+def _check_rollout(survey: Survey, name: str, rollout: RolloutRecord | None) -> Iterator[Condition]:
+    """Yield that a rollout is paused or tests a canary."""
+    if rollout is None or rollout.state != "rolling":
+        return
+    place, subject = survey.observed.place(name), f"the rollout of revision {rollout.revision}"
+    if rollout.paused_at is not None:
+        text = f"{subject} has been paused{survey.age(' for {}', rollout.paused_at)}"
+        yield make_condition("rollout-paused", place, f"{place.service}: {text}", text)
+    elif (canary := rollout.canary) is not None and canary.is_running:
+        text = f"{subject} is tested with {canary.weight_percent} % of the requests: {canary.requests} so far"
+        text += ", too few for a verdict" if canary.is_waiting else ""
+        yield make_condition(
+            "canary-undecided" if canary.is_waiting else "canary", place, f"{place.service}: {text}", text
+        )
+
+
+def _check_failure(observed: ObservedDeployment, name: str) -> Iterator[Condition]:
+    """Yield that the current revision has failed, and was not rolled back."""
+    record, rollout, place = observed.record, observed.rollouts.get(name), observed.place(name)
+    if text := record.unset_logins.get(name):
+        yield make_condition("login-refused", place, f"{place.service} refuses its login: {text}", text)
+    if rollout is not None and (rollout.revision, rollout.state) == (record.revision, "failed"):
+        text, reason = read_message(rollout.message, rollout.reason, deployment=place.deployment)
+        summary = f"the rollout of {place.service} has failed: {text}"
+        yield make_condition("rollout-failed", place, summary, text, reason.fix)
+
+
+# -- what operators have asked for -------------------------------------------------------------------------------------
+
+
+def _describe_no_replicas(survey: Survey, service: Service, scale: ScaleRecord) -> Condition:
+    place = replace(survey.observed.place(service.name), count=max(1, service.initial_replicas))
+    name, duration = place.service, survey.age(" for {}", scale.at)
+    if waits_for_data(scale):
+        summary = f"{name} stays stopped until its data is restored"
+        return make_condition("missing-data", place, summary, f"no replicas{duration}: {scale.reason}")
+    if scale.wakes_to:
+        text = f"asleep and stopped{duration}; a request starts it"
+        return make_condition("asleep-stopped", place, f"{name} is {text}", text)
+    if scale.by == "operator":
+        summary = f"{name} was stopped by an operator{survey.age(' {} ago', scale.at)}"
+        return make_condition("stopped", place, summary, f"no replicas{duration}: by an operator")
+    why = "as its file declares" if scale.by == "spec" else scale.reason
+    return make_condition("no-replicas", place, f"{name} has no replicas, {why}", f"no replicas{duration}: {why}")
+
+
+def _check_pause(survey: Survey, name: str) -> Iterator[Condition]:
+    if (pause := survey.observed.pauses.get(name)) is None:
+        return
+    place = survey.observed.place(name)
+    if pause.maintenance is not None:
+        allowed = f", except for {', '.join(pause.maintenance.allow)}" if pause.maintenance.allow else ""
+        text = f"the proxy answers public requests with status 503{allowed}: {pause.maintenance.message}"
+        yield make_condition("maintenance", place, f"{place.service} is in maintenance: {text}", text)
+    if pause.hold_s > 0:
+        text = f"the proxy has held requests{survey.age(' for {}', pause.at)}, each for up to {pause.hold_s:g} s"
+        yield make_condition("paused", place, f"{place.service} is paused: {text}", text)

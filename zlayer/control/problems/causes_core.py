@@ -1,0 +1,97 @@
+"""Links each problem to its cause, so that one cause is one line of `status` and one notification. Pure.
+
+Invariants: `part_of` names a listed problem that is not part of another one, and no problem is lost.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+
+from msgspec.structs import replace
+
+from zlayer.control.diagnosis.causes_core import Causes, may_follow
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.history_core import view_of
+from zlayer.control.problems.kinds_core import Problem, without_output
+from zlayer.model.advice_core import advise
+from zlayer.model.api import ServiceDetails
+
+# Kinds of problems that an outage of something else can cause
+_EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job")
+# A run is suspected of a lock if it has begun in this range around the first failed request
+_RUN_BEFORE_S, _RUN_AFTER_S = 600.0, 15.0
+
+
+def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: float) -> dict[str, Problem]:
+    """Return the problems with what may cause each, by ID. Causes come before their effects."""
+    if not problems:
+        return {}
+    services = {name.lower(): service for name, service in status.services()}
+    by_deployment: dict[str, list[Problem]] = {}
+    for problem in problems.values():
+        for deployment in {name.partition("/")[0].lower() for name in problem.services}:
+            by_deployment.setdefault(deployment, []).append(problem)
+    states = {progress.deployment.name: progress.services for progress in status.deployments}
+
+    @cache
+    def causes_of(deployment: str) -> Causes:
+        views = [view_of(problem, now) for problem in by_deployment.get(deployment.lower(), ())]
+        return Causes(status.records[deployment].record.spec, states[deployment], views)
+
+    linked = {}
+    for key, problem in problems.items():
+        service = services.get(problem.services[0].lower()) if len(problem.services) == 1 else None
+        is_free = service is not None and service.deployment in status.records and not problem.part_of
+        linked[key] = problem
+        if service is not None and is_free:
+            related = by_deployment[service.deployment.lower()]
+            linked[key] = _link(problem, service, causes_of(service.deployment), related, status)
+    flat = {key: _with_root(problem, linked) for key, problem in linked.items()}
+    return dict(sorted(flat.items(), key=lambda item: bool(item[1].part_of)))
+
+
+def _link(
+    problem: Problem, service: ServiceDetails, causes: Causes, related: Sequence[Problem], status: ClusterStatus
+) -> Problem:
+    name = f"{service.deployment}/{service.name}"
+    own = {other.kind: other for other in related if name.lower() in map(str.lower, other.services)}
+    outage = causes.find(service.name) if problem.kind in _EFFECTS else None
+    if outage is not None and (outage.service == service.name or may_follow(service)):
+        concurrent, fix = without_output(outage.summary), outage.fix or problem.fix
+        return replace(problem, concurrent=concurrent, fix=fix, part_of=outage.problem, keeps_entry=True)
+    if problem.kind == "job" and service.conditions and service.conditions[0].severity == "wrong":
+        return replace(problem, fix=service.conditions[0].fix)
+    down = own.get("service") or own.get("replicas")
+    if problem.kind == "restarts" and down is not None:
+        return replace(problem, part_of=down.id, keeps_entry=True)
+    if problem.kind == "backup" and "service" in own:
+        return replace(problem, concurrent=own["service"].summary, part_of=own["service"].id, keeps_entry=True)
+    if problem.kind == "path" and "requests" in own:
+        return replace(problem, part_of=own["requests"].id, keeps_entry=True)
+    if problem.kind == "requests" and "path" in own:
+        return replace(problem, concurrent=own["path"].summary, fix=own["path"].command)
+    return _with_locking_run(problem, service, causes, status) if problem.kind == "requests" else problem
+
+
+def _with_locking_run(problem: Problem, service: ServiceDetails, causes: Causes, status: ClusterStatus) -> Problem:
+    """Name the run that has begun just before the requests began to fail, and uses a service that they need."""
+    observed, needs = status.records[service.deployment], causes.needs
+    if problem.since is None:
+        return problem
+    for name, runs in observed.runs.items():
+        if name not in observed.record.spec.services or needs.all(name).isdisjoint(needs.all(service.name)):
+            continue
+        for run in runs:
+            if run.state == "running" and -_RUN_AFTER_S <= problem.since - (run.begun_at or 0.0) <= _RUN_BEFORE_S:
+                place = replace(observed.place(name), number=run.run)
+                concurrent = f"run {run.run} of {place.service} is in progress"
+                return replace(problem, concurrent=concurrent, fix=advise("blocked-by-run", place))
+    return problem
+
+
+def _with_root(problem: Problem, problems: Mapping[str, Problem]) -> Problem:
+    """Make the problem a part of the first cause in its chain. That of a deploy's job may not be listed yet."""
+    root, seen = problem, {problem.id}
+    while (parent := problems.get(root.part_of)) is not None and parent.id not in seen:
+        root = parent
+        seen.add(root.id)
+    return problem if root is problem else replace(problem, part_of=root.id)
