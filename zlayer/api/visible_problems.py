@@ -24,7 +24,10 @@ def _select(views: Iterable[ProblemView], is_visible: Callable[[str], bool]) -> 
     for view in views:
         services = tuple(name for name in view.services if is_visible(name.partition("/")[0]))
         if view.deployment and is_visible(view.deployment):
-            selected.append(msgspec.structs.replace(view, services=services))
+            fix = "" if view.part_of.startswith("disk/") else view.fix  # it names the disk's largest user
+            selected.append(msgspec.structs.replace(view, services=services, fix=fix))
         elif services:
-            selected.append(msgspec.structs.replace(view, services=services, cause="", command="", deployment=""))
+            selected.append(
+                msgspec.structs.replace(view, services=services, cause="", command="", fix="", deployment="")
+            )
     return tuple(selected)

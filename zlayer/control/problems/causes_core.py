@@ -3,6 +3,7 @@
 Invariants: `part_of` names a listed problem that is not part of another one, and no problem is lost.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from functools import cache
 
@@ -12,13 +13,14 @@ from zlayer.control.diagnosis.causes_core import Causes, may_follow
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.history_core import view_of
 from zlayer.control.problems.kinds_core import Problem, without_output
+from zlayer.control.problems.services_core import explain_exit
 from zlayer.model.advice_core import advise
 from zlayer.model.api import ServiceDetails
 
 # Kinds of problems that an outage of something else can cause
 _EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job")
-# A run is suspected of a lock if it has begun in this range around the first failed request
-_RUN_BEFORE_S, _RUN_AFTER_S = 600.0, 15.0
+_RUN_BEFORE_S = 600.0  # a run is suspected of a lock if it has begun so shortly before the first failed request
+_MARGIN_S = 15.0  # nodes count the results of requests at intervals
 
 
 def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: float) -> dict[str, Problem]:
@@ -67,9 +69,31 @@ def _link(
         return replace(problem, concurrent=own["service"].summary, part_of=own["service"].id, keeps_entry=True)
     if problem.kind == "path" and "requests" in own:
         return replace(problem, part_of=own["requests"].id, keeps_entry=True)
+    if problem.kind == "requests" and (restarted := _with_restart(problem, service, own.get("restarts"), status)):
+        return restarted
     if problem.kind == "requests" and "path" in own:
         return replace(problem, concurrent=own["path"].summary, fix=own["path"].command)
     return _with_locking_run(problem, service, causes, status) if problem.kind == "requests" else problem
+
+
+def _with_restart(
+    problem: Problem, service: ServiceDetails, repeated: Problem | None, status: ClusterStatus
+) -> Problem | None:
+    """Name the replica that has crashed or was killed while the requests failed; None: none has."""
+    observed, since = status.records[service.deployment], (problem.since or math.inf) - _MARGIN_S
+    for view in observed.views.get(service.name, ()):
+        exited = (view.status.exit or view.status.last_exit) if view.status is not None else None
+        if (
+            exited is not None
+            and exited.cause == "ended"
+            and exited.at >= since
+            and view.allocation.desired != "stopped"
+        ):
+            text, fix = explain_exit(view, observed)
+            concurrent = without_output(f"{problem.subject}/{view.allocation.replica} was restarted: {text}")
+            part_of = repeated.id if repeated is not None else ""
+            return replace(problem, concurrent=concurrent, fix=fix, part_of=part_of, keeps_entry=True)
+    return None
 
 
 def _with_locking_run(problem: Problem, service: ServiceDetails, causes: Causes, status: ClusterStatus) -> Problem:
@@ -81,7 +105,7 @@ def _with_locking_run(problem: Problem, service: ServiceDetails, causes: Causes,
         if name not in observed.record.spec.services or needs.all(name).isdisjoint(needs.all(service.name)):
             continue
         for run in runs:
-            if run.state == "running" and -_RUN_AFTER_S <= problem.since - (run.begun_at or 0.0) <= _RUN_BEFORE_S:
+            if run.state == "running" and -_MARGIN_S <= problem.since - (run.begun_at or 0.0) <= _RUN_BEFORE_S:
                 place = replace(observed.place(name), number=run.run)
                 concurrent = f"run {run.run} of {place.service} is in progress"
                 return replace(problem, concurrent=concurrent, fix=advise("blocked-by-run", place))

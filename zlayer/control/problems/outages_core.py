@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Sequence
 
+from zlayer.control.diagnosis.needs_core import Needs
 from zlayer.model.deployment import Deployment
 from zlayer.model.history import Outage, PathHistory
 from zlayer.model.problems import DOWNTIME, ProblemView
@@ -36,15 +37,8 @@ def find_breaking_revisions(path: PathHistory, spec: Deployment, outages: Sequen
 
 
 def list_needs(spec: Deployment, service: str) -> set[str]:
-    """Return the services on which a service depends, directly or through others."""
-    needs: set[str] = set()
-    pending = [service]
-    while pending:
-        if (current := spec.services.get(pending.pop())) is not None:
-            added = {dependency.service for dependency in current.depends} - needs
-            needs |= added
-            pending += added
-    return needs - {service}
+    """Return the services that a service needs, directly or through others."""
+    return set(Needs(spec).all(service)) - {service} if service in spec.services else set()
 
 
 def _interrupts(problem: ProblemView, services: set[str]) -> bool:
@@ -67,7 +61,7 @@ def _to_outage(problem: ProblemView) -> Outage:
     return Outage(
         kind=problem.kind,
         subject=problem.subject,
-        summary=problem.summary,
+        summary=problem.summary if problem.part_of else problem.headline,  # a listed cause is an outage itself
         cause=problem.cause,
         services=problem.services,
         at=problem.since,

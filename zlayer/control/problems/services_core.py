@@ -252,7 +252,7 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
             if view.allocation.desired != "stopped" and since < at <= now
         ]
         if len(kills) >= KILLS:
-            cause, fix = _explain_kill(max(kills, key=lambda kill: kill[0])[1], records)
+            cause, fix = explain_exit(max(kills, key=lambda kill: kill[0])[1], records)
             yield Problem(
                 kind="restarts",
                 subject=name,
@@ -266,7 +266,7 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
             )
 
 
-def _explain_kill(view: AllocationView, observed: ObservedDeployment) -> tuple[str, str]:
+def explain_exit(view: AllocationView, observed: ObservedDeployment) -> tuple[str, str]:
     """Return how the replica last ended, and the advice for that."""
     allocation, status = view.allocation, view.status
     if status is None or (ended := status.exit or status.last_exit) is None:

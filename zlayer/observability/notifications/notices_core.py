@@ -10,7 +10,7 @@ from typing import Literal, get_args
 import msgspec
 
 from zlayer.config import NoticeLimits
-from zlayer.control.problems.kinds_core import Observation, Problem, kind_of, without_output
+from zlayer.control.problems.kinds_core import Observation, Problem, kind_of, problem_id, without_output
 from zlayer.model.notices import DeliveryRecord, Notified, OpenProblem, ProblemKind
 
 Problems = Mapping[str, OpenProblem]  # by ID
@@ -54,7 +54,9 @@ def update_problems(
         if after is not None:
             updated[key] = after
     linked = {
-        key: _with_parent(problem, observation.problems.get(key), updated, now, limits)
+        key: _with_parent(
+            problem, observation.problems.get(key) or _while_down(problem, observation), updated, now, limits
+        )
         for key, problem in updated.items()
     }
     for part in [part for part in linked.values() if part.part_of and part.keeps_entry and not part.notified]:
@@ -63,6 +65,15 @@ def update_problems(
         if part.absent_since is None and not parent.notified and part.due_at < parent.due_at:
             linked[part.part_of] = msgspec.structs.replace(parent, due_at=part.due_at)
     return linked
+
+
+def _while_down(problem: OpenProblem, observation: Observation) -> Problem | None:
+    """Return failing requests as a part of their service's outage, during which they are not observed."""
+    outage = observation.problems.get(problem_id("service", problem.subject))
+    if outage is None or problem.real_kind != "requests":
+        return None
+    part_of = outage.part_of or outage.id
+    return Problem(kind="requests", subject=problem.subject, summary=problem.summary, part_of=part_of, keeps_entry=True)
 
 
 def _while_unknown(before: OpenProblem, now: float) -> OpenProblem:
