@@ -29,6 +29,7 @@ class ProblemView(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""  # the advice that `zlayer why` gives, if `command` only shows more
     condition: str = ""  # the kind of the service's condition that the problem reports; empty: none
     concurrent: str = ""  # what is down at the same time and may be the cause, as a sentence without a full stop
+    concurrent_service: str = ""  # DEPLOYMENT/SERVICE, if `concurrent` is about a needed service
     part_of: str = ""  # KIND/SUBJECT of the listed problem that is, or may be, the cause
 
     @property

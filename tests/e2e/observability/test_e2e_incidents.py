@@ -89,7 +89,7 @@ def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident
     known, begun_at = len(shop.hook.messages), time.monotonic()
     with contextlib.closing(incident(shop)) as story:
         expected = next(story)
-        first = shop.node.wait(lambda: shop.hook.messages[known:], "a notification", 20)[0]
+        first = shop.node.wait(lambda: shop.hook.messages[known:], "a notification")[0]
         print(first["text"])
         assert_names_cause(" ".join((first["title"], *first["text"].splitlines()[1:2])), expected)
         advice = read_pages(shop, expected)

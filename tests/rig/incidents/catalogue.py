@@ -101,7 +101,7 @@ def the_database_hangs(shop: Shop) -> Story:
     pid = shop.replica("db")["pid"]
     os.kill(pid, signal.SIGSTOP)
     try:
-        yield Expected("shop/db", "pg_isready|exited with code 2", "shop/db was down from")
+        yield Expected("shop/db", "did not exit within|no response", "shop/db was down from")
     finally:
         os.kill(pid, signal.SIGCONT)
 

@@ -60,8 +60,8 @@ class App(http.server.BaseHTTPRequestHandler):
         if App.mode == "fail":
             raise OSError("a bug")
         if self.path == "/books":
-            query("set lock_timeout = 300; insert into visits select repeat('x', 1000)")
-            urllib.request.urlopen(os.environ["API_URL"], timeout=1).close()
+            query("set lock_timeout = 50; insert into visits select repeat('x', 1000)")
+            urllib.request.urlopen(os.environ["API_URL"], timeout=0.7).close()
         elif self.path == "/orders":
             query("table " + os.environ["ORDERS"])
         return 200 if self.path in ("/", "/books", "/orders") else 404

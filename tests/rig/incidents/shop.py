@@ -17,12 +17,13 @@ from rig.observability.receivers import WebReceiver, with_limits
 
 PROGRAM = (Path(__file__).parent / "program.py").read_text()
 DISK_MIB = 400
+VISITORS = 6
 LIMITS = with_limits(
     check_s=0.3,
     recheck_s=0.5,
     group_s=1.0,
     service_after_s=4.5,  # later than failing requests, as by default
-    service_absent_s=1.0,
+    service_absent_s=3.0,
     requests_after_s=3.0,
     degraded_after_s=8.0,
     node_after_s=2.0,
@@ -32,7 +33,9 @@ LIMITS = with_limits(
 )
 QUICK_NODE = """
 import zlayer.node.agent.disk_survey as survey, zlayer.node.history.recorder as recorder
+import zlayer.control.problems.history_core as history
 from zlayer.config import RestartLimits
+history.RETURN_S = 2.0
 survey.CHECK_EVERY_S = recorder.EVERY_S = 1.0
 quick = lifecycle.copy_config
 lifecycle.copy_config = lambda config: msgspec.structs.replace(quick(config), restart=RestartLimits(0.3, 1.0))
@@ -148,11 +151,11 @@ class Shop:
 
     @contextlib.contextmanager
     def visitors(self) -> Iterator[None]:
-        """Request each of `paths` about ten times a second."""
+        """Request each of `paths` about ten times a second, also while requests wait."""
         has_ended = threading.Event()
 
         def visit() -> None:
-            while not has_ended.wait(0.1):
+            while not has_ended.wait(VISITORS / 10):
                 for path in list(self.paths):
                     try:
                         status = self.node.ask(path, timeout_s=1.5).status
@@ -160,13 +163,15 @@ class Shop:
                         status = None
                     self.answers.append((path, status))
 
-        thread = threading.Thread(target=visit)
-        thread.start()
+        threads = [threading.Thread(target=visit) for _ in range(VISITORS)]
+        for thread in threads:
+            thread.start()
         try:
             yield
         finally:
             has_ended.set()
-            thread.join()
+            for thread in threads:
+                thread.join()
 
 
 @contextlib.contextmanager

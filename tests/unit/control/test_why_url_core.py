@@ -12,7 +12,7 @@ from rig.growth import assert_linear
 
 from zlayer.control.status.why_url_core import Ports, find_endpoint, name_fact, parse_url, with_cache_result
 from zlayer.errors import InvalidError
-from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Protocol, Service
+from zlayer.model.deployment import Deployment, Endpoint, EndpointLimits, ImageSpec, Protocol, Rate, Service
 from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.edge.http_rules import Cors, Redirect
 from zlayer.model.why import Resolved, WhyFact, WhyView
@@ -228,3 +228,9 @@ def test_the_cache_result_is_that_of_the_same_path_and_query(target: str, expect
     assert with_cache_result(view, asked, requests).facts[0].text.startswith(expected)
     deployment = msgspec.structs.replace(view, target="shop")  # its service `cache` has a fact of that name
     assert with_cache_result(deployment, "shop", requests) == deployment
+
+
+def test_a_rate_limit_is_named() -> None:
+    limited = deployment("shop", "shop.test", limits=EndpointLimits(rate=Rate(requests=5, per_s=60.0)))
+    facts = {fact.name: fact.text for fact in find_endpoint(parse_url("http://shop.test/"), [limited], PORTS).facts}
+    assert facts["limits"] == "`limits.rate`: a client gets status 429 beyond 5 requests in 60 s"

@@ -15,6 +15,7 @@ from zlayer.model.storage.written_data import find_database
 
 # A host after `://` or a login, or before a port
 _HOSTS = re.compile(r"(?:://(?:[^\s/@]*@)?([a-z0-9][a-z0-9.-]*))|(?<![\w./@:-])([a-z][a-z0-9.-]*):\d{2,5}\b", re.I)
+_REFERENCE = re.compile(r"\$\{[^${}]*\}")  # such as that of a password, whose name has a slash
 _HOST_VARIABLE = re.compile(r"HOST|SERVER|ADDR", re.I)
 _PROXY_NAMES = re.compile(r"\b(?:nginx|caddy|traefik|haproxy|envoy|varnish|proxy)\b")
 
@@ -90,7 +91,8 @@ def _list_hosts(spec: Deployment) -> Iterator[tuple[str, str]]:
 def _find_hosts(service: Service) -> Iterator[str]:
     yield from (value.lower() for name, value in service.env.items() if _HOST_VARIABLE.search(name))
     for text in (*service.env.values(), *(file.content or "" for file in service.files)):
-        yield from ((after_scheme or before_port).lower() for after_scheme, before_port in _HOSTS.findall(text))
+        found = _HOSTS.findall(_REFERENCE.sub("", text))
+        yield from ((after_scheme or before_port).lower() for after_scheme, before_port in found)
 
 
 def _is_public(service: Service) -> bool:

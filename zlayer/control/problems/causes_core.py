@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from zlayer.control.diagnosis.causes_core import Causes, may_follow
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.history_core import view_of
-from zlayer.control.problems.kinds_core import Problem, without_output
+from zlayer.control.problems.kinds_core import Problem, problem_id, without_output
 from zlayer.control.problems.services_core import explain_exit
 from zlayer.model.advice_core import advise
-from zlayer.model.api import ServiceDetails
+from zlayer.model.api import DeploymentProgress, ServiceDetails
 
 # Kinds of problems that an outage of something else can cause
 _EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job")
@@ -47,8 +47,19 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
         if service is not None and is_free:
             related = by_deployment[service.deployment.lower()]
             linked[key] = _link(problem, service, causes_of(service.deployment), related, status)
+    for progress in status.deployments:
+        key, failed = problem_id("deploy", progress.deployment.name), _find_failed_outage(progress, linked)
+        if key in linked and failed:
+            linked[key] = replace(linked[key], part_of=failed, keeps_entry=True)
     flat = {key: _with_root(problem, linked) for key, problem in linked.items()}
     return dict(sorted(flat.items(), key=lambda item: bool(item[1].part_of)))
+
+
+def _find_failed_outage(progress: DeploymentProgress, problems: Mapping[str, Problem]) -> str:
+    """Return the ID of the outage of a service whose rollout has failed: the deploy's problem says no more."""
+    failed = (service for service in progress.services if service.status == "failed")
+    keys = (problem_id("service", f"{service.deployment}/{service.name}") for service in failed)
+    return next((key for key in keys if key in problems), "")
 
 
 def _link(
@@ -59,7 +70,8 @@ def _link(
     outage = causes.find(service.name) if problem.kind in _EFFECTS else None
     if outage is not None and (outage.service == service.name or may_follow(service)):
         concurrent, fix = without_output(outage.summary), outage.fix or problem.fix
-        return replace(problem, concurrent=concurrent, fix=fix, part_of=outage.problem, keeps_entry=True)
+        linked = replace(problem, concurrent=concurrent, fix=fix, part_of=outage.problem, keeps_entry=True)
+        return replace(linked, concurrent_service=f"{service.deployment}/{outage.service}")
     if problem.kind == "job" and service.conditions and service.conditions[0].severity == "wrong":
         return replace(problem, fix=service.conditions[0].fix)
     down = own.get("service") or own.get("replicas")

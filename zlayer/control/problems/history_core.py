@@ -29,8 +29,11 @@ def update_history(records: Records, observation: Observation, now: float, short
             continue
         record = records[key]
         severity = "error" if problem.severity == "error" else record.problem.severity
-        concurrent = record.problem.concurrent or problem.concurrent
-        view = msgspec.structs.replace(record.problem, severity=severity, solved_at=None, concurrent=concurrent)
+        view = msgspec.structs.replace(record.problem, severity=severity, solved_at=None)
+        if problem.concurrent and not view.concurrent:  # the cause may be noticed after its effect
+            view = msgspec.structs.replace(
+                view, concurrent=problem.concurrent, concurrent_service=problem.concurrent_service
+            )
         updated[key] = msgspec.structs.replace(record, problem=view)
     for key in records.keys() - continued.values():
         view = records[key].problem
@@ -94,5 +97,6 @@ def view_of(problem: Problem, observed_at: float) -> ProblemView:
         fix=problem.fix,
         condition=problem.condition,
         concurrent=problem.concurrent,
+        concurrent_service=problem.concurrent_service,
         part_of=problem.part_of,
     )

@@ -99,9 +99,10 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     occurrence: str = ""  # a new value is a new problem of the same subject, such as the next failed revision
     part_of: str = ""  # ID of the problem that causes this one, and whose messages include it
     is_silent: bool = False  # it is listed, but no message is sent
-    fix: str = ""  # see `ProblemView`, as for the next two
+    fix: str = ""  # see `ProblemView`, as for the next three
     condition: str = ""
     concurrent: str = ""
+    concurrent_service: str = ""
     keeps_entry: bool = False  # with `part_of`: webhooks get it as an entry of its own, in the message of its cause
 
     @property

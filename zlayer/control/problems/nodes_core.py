@@ -15,6 +15,7 @@ from zlayer.model.problems import DOWNTIME, ERROR_CHECKS
 DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
 NO_INODES_PERCENT = 99  # deploys and new files fail
+NEARLY_LARGEST = 0.25  # share of the largest user of a disk
 _ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104
 # For the checks whose names are no part of a node
 _CHECK_SUMMARIES = {
@@ -78,8 +79,10 @@ def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
 
 
 def _advise_on_disk(node: str, machine: MachineUsage | None) -> str:
-    largest = machine.disk_users[0][0] if machine is not None and machine.disk_users else ""
-    if "/" in largest:
+    """zlayer removes unused images itself, so a service that uses nearly as much is the better place to begin."""
+    users = machine.disk_users if machine is not None else ()
+    large = (name for name, size in users if size >= users[0][1] * NEARLY_LARGEST and "/" in name)
+    if largest := next(large, ""):
         return f"delete files of {largest}; `zlayer restart {largest}` deletes those outside its volumes"
     return f"zlayer images prune --node {node}"
 

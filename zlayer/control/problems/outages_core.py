@@ -63,7 +63,8 @@ def _to_outage(problem: ProblemView) -> Outage:
         subject=problem.subject,
         summary=problem.summary if problem.part_of else problem.headline,  # a listed cause is an outage itself
         cause=problem.cause,
-        services=problem.services,
+        # A needed service that an operator has stopped has no problem of its own
+        services=tuple(filter(None, dict.fromkeys((*problem.services, problem.concurrent_service)))),
         at=problem.since,
         until=problem.since if problem.kind in _MOMENTS else problem.solved_at,
     )

@@ -150,6 +150,8 @@ def _render(note: ProblemNote, entries: Sequence[ProblemNote], problems: Problem
     parts = [part for part in entries if part.part_of == note.id and part.state != "resolved"]
     if others := [part.summary for part in parts if part.concurrent and part.kind != "service"]:
         lines.append(f"At the same time: {_join_names(others, MAX_NAMES)}")
+    if others := [part.summary for part in parts if not part.concurrent and part.kind != "service"]:
+        lines.append(f"Also: {_join_names(others, MAX_NAMES)}")
     if note.fix:
         lines.append(f"Try: {note.fix}")
     if note.command:

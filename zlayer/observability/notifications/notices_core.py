@@ -54,26 +54,26 @@ def update_problems(
         if after is not None:
             updated[key] = after
     linked = {
-        key: _with_parent(
-            problem, observation.problems.get(key) or _while_down(problem, observation), updated, now, limits
-        )
+        key: _with_parent(problem, _find_link(problem, observation, updated), updated, now, limits)
         for key, problem in updated.items()
     }
     for part in [part for part in linked.values() if part.part_of and part.keeps_entry and not part.notified]:
-        # Waiting for the cause must not delay the message about its effect
-        parent = linked[part.part_of]
-        if part.absent_since is None and not parent.notified and part.due_at < parent.due_at:
+        # Waiting for the cause must not delay the message about its effect. But each kill is a short outage
+        parent, is_urgent = linked[part.part_of], part.absent_since is None and part.real_kind != "restarts"
+        if is_urgent and not parent.notified and part.due_at < parent.due_at:
             linked[part.part_of] = msgspec.structs.replace(parent, due_at=part.due_at)
     return linked
 
 
-def _while_down(problem: OpenProblem, observation: Observation) -> Problem | None:
-    """Return failing requests as a part of their service's outage, during which they are not observed."""
-    outage = observation.problems.get(problem_id("service", problem.subject))
-    if outage is None or problem.real_kind != "requests":
-        return None
-    part_of = outage.part_of or outage.id
-    return Problem(kind="requests", subject=problem.subject, summary=problem.summary, part_of=part_of, keeps_entry=True)
+def _find_link(problem: OpenProblem, observation: Observation, problems: Problems) -> Problem | None:
+    """Return the problem as it is observed. Failing requests are also a part of their own service's outage: they are
+    not observed during it, and still count for some seconds after it."""
+    present, key = observation.problems.get(problem_id(problem.real_kind, problem.subject)), problem.subject
+    outage = problems.get(problem_id("service", key))
+    if problem.real_kind != "requests" or outage is None or (present is not None and present.part_of):
+        return present
+    part_of = outage.part_of or problem_id("service", key)
+    return Problem(kind="requests", subject=key, summary=problem.summary, part_of=part_of, keeps_entry=True)
 
 
 def _while_unknown(before: OpenProblem, now: float) -> OpenProblem:
@@ -143,6 +143,8 @@ def _with_parent(
     """Make a problem a part of the one that causes it, as long as that one is open; then it gets its full delay."""
     if problem.part_of:
         parent = problems.get(problem.part_of)
+        if parent is not None and problem.keeps_entry and _has_passed_untold(parent):
+            return msgspec.structs.replace(problem, part_of="")
         if parent is not None and parent.resolved_at is None:
             return problem
         delay_s = _delay_s(problem.real_kind, limits)
@@ -154,11 +156,16 @@ def _with_parent(
         return problem
     parent = problems.get(present.part_of)
     is_proven = present.keeps_entry and not present.concurrent  # then its start may be much later
-    if parent is None or parent.resolved_at is not None:
+    if parent is None or parent.resolved_at is not None or (present.keeps_entry and _has_passed_untold(parent)):
         return problem
     if abs(problem.opened_at - parent.opened_at) > limits.caused_within_s and not is_proven:
         return problem
     return msgspec.structs.replace(problem, part_of=present.part_of, keeps_entry=present.keeps_entry)
+
+
+def _has_passed_untold(problem: OpenProblem) -> bool:
+    """Return whether the problem has ended before its first message, so that its effects need their own."""
+    return problem.absent_since is not None and not problem.notified
 
 
 def next_update_at(problems: Problems, now: float, limits: NoticeLimits) -> float:

@@ -6,9 +6,12 @@ import pytest
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Problem, Undecided
-from zlayer.control.problems.paths_core import find_broken_paths
+from zlayer.control.problems.paths_core import find_broken_paths, find_originals
+from zlayer.model.deployment import Deployment, ImageSpec, Service
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.node import NodeStats
+from zlayer.model.records import DEPLOYED, RevisionRecord
+from zlayer.node.history.breaks_core import Trial
 
 
 @pytest.mark.parametrize(
@@ -62,3 +65,27 @@ def test_the_errors_of_a_failover_are_not_blamed_on_a_deploy(db_node, db_replica
         standbys=[SimpleNamespace(service="shop/db", failover_at=failover_at)],
     )
     assert [isinstance(finding, Problem) for finding in find_broken_paths(status, 0.0)] == [is_problem]
+
+
+@pytest.mark.parametrize("requests_since", [0, 1])
+def test_a_rotated_secret_does_not_clear_the_warning(requests_since):
+    def revision(number, why, version):
+        web = Service(name="web", image=ImageSpec(name="web:2"), secrets={"key": version})
+        return RevisionRecord(
+            spec=Deployment(name="shop", services={"web": web}), revision=number, created_at=0, why=why
+        )
+
+    trial = Trial()
+    for status, number in [(200, 1)] * 10 + [(500, 2)] * 12 + [(500, 3)] * requests_since:
+        trial.count(status, 1, number, number, is_clean=True, at=1.0)
+    counts = (trial.revision, trial.worked_in, trial.requests, trial.errors)
+    report = FailingPath("shop/web", "GET /", *counts, failed_before=trial.failed_before)
+    instances = [SimpleNamespace(revision=3, desired="running")]
+    service = SimpleNamespace(deployment="shop", name="web", revision=3, instances=instances, in_maintenance=False)
+    status = ClusterStatus(
+        deployments=[SimpleNamespace(services=[service])],
+        stats={"n": NodeStats(node="n", at=0.0, failing_paths=(report,))},
+        originals=find_originals([revision(2, DEPLOYED, 1), revision(3, "new value of key", 2)]),
+    )
+    (problem,) = [finding for finding in find_broken_paths(status, 0.0) if isinstance(finding, Problem)]
+    assert (problem.subject, problem.command) == ("revision 2 of shop", "zlayer rollout undo shop --to 1")

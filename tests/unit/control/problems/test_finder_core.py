@@ -319,6 +319,13 @@ def test_a_full_disk_is_an_error_that_names_its_largest_users() -> None:
     assert "the largest users: shop/web 1" in problem.cause
 
 
+@pytest.mark.parametrize(("size", "advice"), [(125, "zlayer restart shop/web"), (3, "zlayer images prune")])
+def test_a_service_that_uses_nearly_as_much_as_the_images_is_named_in_the_advice(size: int, advice: str) -> None:
+    users = (("images", 214), ("shop/web", size))
+    machine = MachineUsage(memory_bytes=0, disk_bytes=100, disk_total_bytes=100, disk_users=users)
+    assert advice in find(SERVING, **reported(machine=machine, full_disk="full")).problems["disk/db1"].command
+
+
 @pytest.mark.parametrize(
     ("fields", "listed"),
     [

@@ -12,6 +12,7 @@ from zlayer.model.notices import DeliveryRecord, OpenProblem, ProblemKind
 from zlayer.observability.notifications.message import create_message
 from zlayer.observability.notifications.notices_core import (
     Due,
+    News,
     count_held_back,
     find_due,
     is_last,
@@ -309,3 +310,86 @@ def test_the_output_of_a_program_calls_nobody_and_controls_no_terminal(world: Wo
     world.run(600)
     assert "ada@example.com" in world.text
     assert [text for text in ("\x1b", "@channel", "@everyone", "<!here", "<@U01") if text in world.text] == []
+
+
+def fail_with_database(world: World) -> None:
+    """Let the requests to shop/web fail because of shop/db. They are listed after a minute."""
+    since = world.now
+    world.fail("shop/db")
+    world.run(60)
+    world.present["requests/shop/web"] = Problem(
+        kind="requests",
+        subject="shop/web",
+        summary="most requests to shop/web fail",
+        since=since,
+        concurrent="shop/db/1 crashed",
+        part_of="service/shop/db",
+        keeps_entry=True,
+    )
+
+
+def test_a_cause_and_its_effect_are_one_message_that_is_not_delayed() -> None:
+    world = World()
+    begun_at = world.now
+    fail_with_database(world)
+    world.run(3600)
+    ((at, title, states),) = world.messages
+    assert (title, states) == ("shop/db failed", {"service/shop/db": "new", "requests/shop/web": "new"})
+    assert at - begun_at == LIMITS.requests_after_s + LIMITS.group_s
+
+
+def test_an_effect_that_outlasts_its_cause_is_sent_without_that_cause() -> None:
+    world = World()
+    fail_with_database(world)
+    world.run(300)
+    world.repair("shop/db")
+    world.present["requests/shop/web"] = msgspec.structs.replace(
+        world.present["requests/shop/web"], concurrent="", part_of=""
+    )
+    world.run(600)
+    assert [title for _, title, _ in world.messages][1:] == ["shop/db is ready again", "most requests to shop/web fail"]
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_each_entry_of_an_effect_that_was_sent_is_resolved_in_the_end(seed: int) -> None:
+    chance, world = random.Random(seed), World()
+    for _ in range(12):
+        if not world.present:
+            fail_with_database(world)
+        else:
+            del world.present[chance.choice(sorted(world.present))]
+        world.run(chance.choice((5, 40, 70, 130, 400)))
+    world.present.clear()
+    world.run(2 * LIMITS.window_s)
+    last = {key: state for _, _, states in world.messages for key, state in states.items()}
+    assert (set(last.values()), world.problems) == ({"resolved"}, {})
+
+
+def test_a_recovery_says_from_when_to_when_the_service_was_down() -> None:
+    problem = OpenProblem(
+        kind="service",
+        later_kind="requests",
+        subject="shop/web",
+        summary="most requests to shop/web fail",
+        concurrent="run 4 of shop/nightly is in progress",
+        opened_at=10.0,
+        due_at=70.0,
+        absent_since=85.0,
+        resolved_at=145.0,
+    )
+    text = create_message("one", [News("a", "resolved", 145.0)], {"a": problem}, 175.0).text
+    assert text.splitlines()[1:3] == [
+        "shop/web was down for most requests from 1970-01-01 00:00:10 to 00:01:25 UTC",
+        "At the same time: run 4 of shop/nightly is in progress",
+    ]
+
+
+def test_the_seconds_after_a_kill_neither_delay_the_message_about_repeated_kills_nor_add_one() -> None:
+    world = World()
+    begun_at, kills = world.now, Problem(kind="restarts", subject="shop/web", summary="killed 3 times")
+    world.fail("shop/web")
+    world.present[kills.id] = msgspec.structs.replace(kills, part_of="service/shop/web", keeps_entry=True)
+    world.run(5)
+    world.present = {kills.id: kills}
+    world.run(600)
+    assert [(at - begun_at, title) for at, title, _ in world.messages] == [(LIMITS.group_s, "killed 3 times")]

@@ -1,0 +1,246 @@
+"""Each kind of condition has the same fix in `status`, `why` and a failed deploy."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from rig.control.diagnosed import NODE, NOW, STATS, Shop, ended, failing, replica, service
+
+from zlayer.cli.status.overview import findings_of
+from zlayer.client.deploy import _failure, verdict_of
+from zlayer.control.diagnosis.observed_core import Inspection
+from zlayer.control.diagnosis.reasons_core import find_failure
+from zlayer.control.status.why_core import explain_deployment, explain_service
+from zlayer.model.advice_core import KINDS
+from zlayer.model.allocation import Answer
+from zlayer.model.api import CertificateView
+from zlayer.model.conditions import Reason
+from zlayer.model.deployment import ImageSpec, Resources, Service, Volume
+from zlayer.model.edge.http_rules import Maintenance
+from zlayer.model.edge.results import FailingPath
+from zlayer.model.edge.routing import LeftOut
+from zlayer.model.edge.traffic import AllocationTraffic, Traffic
+from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.jobs import JobRecord, RunRecord
+from zlayer.model.records import CanaryRecord, Decision, PauseRecord, RolloutRecord, ScaleRecord
+from zlayer.model.storage.missing_data_core import waiting_scale
+from zlayer.model.why import Listening
+
+WEB = service()
+WEB_1 = AllocationId("web-1")
+ROLLING = RolloutRecord(revision=2, state="rolling", started_at=5.0, progress_at=30.0)
+CANARY = CanaryRecord(workload="w", weight_percent=10, replicas=1, began_at=9.0)
+UNHEALTHY = {"health": "unhealthy", "message": "port 80: Connection refused"}
+OTHER_NODE = replace(NODE, id=NodeId("n2"), name="two")
+CRON = Service(name="web", rtype="cron", image=ImageSpec(name="c"), schedule="0 3 * * *")
+JOB = JobRecord(revision=2, schedule_since=NOW)
+
+
+def with_replica(status: dict[str, Any] | None = None, spec: Service = WEB, **fields: Any) -> Shop:
+    return Shop(spec).change(views={"web": [replica(spec, status, **fields)]})
+
+
+def unplaced(kind: str, **fields: Any) -> Shop:
+    return with_replica(node=None, unplaced="one does not take it", unplaced_reason=Reason(kind=kind, **fields))
+
+
+def never_started(kind: str = "", fix: str = "", cause: str = "never-started") -> Shop:
+    message = f"it failed. Try: {fix}" if fix else "it failed"
+    return with_replica(ended(message, cause=cause, code=None, meaning=Reason(kind=kind, fix=fix)))
+
+
+def on_silent_node(**fields: Any) -> Shop:
+    spec = service(**fields)
+    view = replace(replica(spec), silent_since=NOW - 20)
+    return Shop(spec).change(views={"web": [view]}, stats=())
+
+
+def without_replicas(scale: ScaleRecord) -> Shop:
+    return Shop(WEB).change(scales={"web": scale}, views={"web": []})
+
+
+def with_record(**fields: Any) -> Shop:
+    shop = Shop(WEB)
+    return shop.change(record=replace(shop.observed.record, **fields))
+
+
+def inspected(shop: Shop, **fields: Any) -> Shop:
+    shop.inspection = Inspection(**fields)
+    return shop
+
+
+def with_certificate(**fields: Any) -> Shop:
+    shop = Shop(WEB)
+    shop.certificates = [CertificateView(name="www.test", endpoints=("shop/web/http",), **fields)]
+    return shop
+
+
+def run(state: Any, service: str = "web") -> RunRecord:
+    times = {"created_at": NOW - 80, "begun_at": NOW - 75}
+    return RunRecord(deployment="shop", service=service, run=4, revision=2, trigger="operator", state=state, **times)
+
+
+def cron(*runs: RunRecord, job: JobRecord = JOB, **fields: Any) -> Shop:
+    return Shop(replace(CRON, **fields)).change(jobs={"web": job}, runs={"web": runs})
+
+
+def waiting_for_db() -> Shop:
+    web, db = service(needs=["db"]), service("db")
+    prepared = replica(web, {"phase": "pulling", "prepared": True}, desired="prepared", waits_for="waits until db runs")
+    return Shop(web, db).change(
+        views={"web": [prepared], "db": []},
+        scales={"db": ScaleRecord(wanted=0, by="demand", reason="", at=2.0, wakes_to=1)},
+    )
+
+
+def blocked_by_run() -> Shop:
+    report = replace(CRON, name="report", depends=service(needs=["db"]).depends)
+    shop = Shop(service(needs=["db"]), service("db"), report).report(failing=(failing("web"),))
+    return shop.change(jobs={"report": JOB}, runs={"report": [run("running", "report")]})
+
+
+ANSWER = Answer(status=500, text="GET / answered 500", is_failure=True)
+UNLOGGED = Decision(at=20.0, kind="log-end", deployment="shop", message="its output is not recorded")
+RUSH = Traffic(at=NOW, generation=1, allocations=(AllocationTraffic(WEB_1, rps=80, refused_rps=40),))
+
+# By kind: records that have it, and a part of its advice
+CASES: dict[str, tuple[Shop, str]] = {
+    "deleting": (with_record(deleting=True), ""),
+    "rolled-back": (
+        with_record(rolled_back_from=1, restores=0, rolled_back_because="shop.web.1 crashed"),
+        "zlayer ship",
+    ),
+    "rollout-failed": (Shop(WEB).change(rollouts={"web": replace(ROLLING, state="failed", message="late")}), "ship"),
+    "rollout-paused": (Shop(WEB).change(rollouts={"web": replace(ROLLING, paused_at=9.0)}), "rollout resume shop"),
+    "canary": (Shop(WEB).change(rollouts={"web": replace(ROLLING, canary=CANARY)}), ""),
+    "canary-undecided": (
+        Shop(WEB).change(rollouts={"web": replace(ROLLING, canary=replace(CANARY, is_waiting=True))}),
+        "rollout promote shop",
+    ),
+    "login-refused": (with_record(unset_logins={"web": "the password is wrong"}), "zlayer ship"),
+    "not-rolled-out": (Shop(WEB).change(record=Shop(service("api"), WEB).observed.record), ""),
+    "missing-data": (without_replicas(waiting_scale(None, 9.0)), "zlayer restore --all"),
+    "stopped": (without_replicas(ScaleRecord(wanted=0, by="operator", reason="", at=9.0)), "scale shop/web 1"),
+    "no-replicas": (without_replicas(ScaleRecord(wanted=0, by="spec", reason="", at=9.0)), "scale shop/web 1"),
+    "asleep-stopped": (without_replicas(ScaleRecord(wanted=0, by="demand", reason="", at=9.0, wakes_to=1)), ""),
+    "maintenance": (
+        Shop(WEB).change(pauses={"web": PauseRecord(at=9.0, hold_s=0.0, maintenance=Maintenance(message="back soon"))}),
+        "maintenance off shop/web",
+    ),
+    "paused": (Shop(WEB).change(pauses={"web": PauseRecord(at=9.0, hold_s=60.0)}), "proxy resume shop/web"),
+    "not-created": (Shop(WEB).change(views={"web": []}), ""),
+    "leaving": (with_replica(draining_since=NOW), ""),
+    "not-placed": (with_replica(node=None), ""),
+    "no-room": (unplaced(""), "change `resources` of web"),
+    "too-large": (with_replica(node=None, unplaced="too little memory", is_too_large=True), "add a larger node"),
+    "node-drained": (unplaced("node-drained", node="one"), "zlayer node undrain one"),
+    "volume-locked": (unplaced("volume-locked"), "zlayer volume ls"),
+    "volume-lock-stuck": (unplaced("volume-locked").change(nodes={OTHER_NODE.id: OTHER_NODE}), "node rm two --force"),
+    "volume-missing": (unplaced("volume-missing"), "zlayer restore --all"),
+    "volume-node-away": (unplaced("volume-node-away", volume="data"), "bring that node back"),
+    "volume-node-unfit": (unplaced("volume-node-unfit", volume="data", node="one"), "volume move shop/data"),
+    "volume-node-removed": (unplaced("volume-node-removed", volume="data"), "volume release shop/data"),
+    "volumes-apart": (unplaced("volumes-apart", volume="data"), "volume move shop/data"),
+    "node-silent": (on_silent_node(), "zlayer doctor"),
+    "node-silent-with-volume": (on_silent_node(volumes=(Volume(name="data", target="/d"),)), "node rm one --force"),
+    "node-silent-with-folder": (on_silent_node(volumes=(Volume(host="/srv", target="/d"),)), "node lost one"),
+    "starting": (with_replica({"phase": "pulling", "health": "unknown"}), ""),
+    "waits-for-need": (waiting_for_db(), "zlayer why shop/db"),
+    "cannot-start": (never_started(fix="check name and tag"), "check name and tag"),
+    "init-failed": (never_started(cause="init"), "zlayer logs shop/web/1"),
+    "disk-missing": (never_started("disk-missing", "mount /srv"), "mount /srv"),
+    "state-unwritten": (
+        with_replica({"phase": "pulling", "health": "unknown", "reason": Reason(kind="state-unwritten")}),
+        "the disk of one",
+    ),
+    "crashed": (with_replica(ended("exited with code 1")), "zlayer logs shop/web/1"),
+    "exited": (with_replica(ended("exited with code 0", code=0)), "`rtype: job`"),
+    "given-up": (with_replica(ended("exited with code 1"), service(restart="no")), "zlayer restart shop/web"),
+    "out-of-memory": (
+        with_replica(ended("out of memory", oom_killed=True), service(resources=Resources(memory_bytes=2**26))),
+        "raise `resources.memory` of web, then: zlayer ship",
+    ),
+    "machine-out-of-memory": (with_replica(ended("out of memory", oom_killed=True)), "add memory to one"),
+    "frozen": (with_replica({"frozen": True}, desired="frozen"), "zlayer thaw shop/web"),
+    "stopping": (with_replica({"phase": "stopping", "health": "unknown"}), ""),
+    "asleep": (with_replica({"asleep": True}), ""),
+    "unlogged": (inspected(Shop(WEB), newest={(WEB_1, "log-end"): UNLOGGED}), "zlayer restart shop/web"),
+    "restarted": (with_replica({"attempt": 2, "last_exit": ended("exited with code 1")["exit"]}, attempt=2), ""),
+    "check-pending": (with_replica({"health": "starting"}), ""),
+    "not-listening": (inspected(with_replica(UNHEALTHY), listening={WEB_1: Listening()}), "zlayer logs"),
+    "check-fails": (with_replica(UNHEALTHY), "correct `health` of web"),
+    "overloaded": (with_replica(UNHEALTHY | {"is_overloaded": True}), "zlayer scale shop/web 2"),
+    "wrong-port": (inspected(with_replica(UNHEALTHY), listening={WEB_1: Listening(ports=(3000,))}), "`port: 3000`"),
+    "loopback-only": (inspected(with_replica(UNHEALTHY), listening={WEB_1: Listening(loopback=(80,))}), "0.0.0.0"),
+    "answers-error": (with_replica({"error": ANSWER}), "zlayer rollout undo shop"),
+    "unanswered": (with_replica({"error": replace(ANSWER, status=0), "is_unconfirmed": True}), "to wait longer"),
+    "server-error": (with_replica({"error": replace(ANSWER, is_failure=False)}), "zlayer logs shop/web/1"),
+    "not-routed": (Shop(WEB).report(routing_revision=1), ""),
+    "unreached": (inspected(Shop(WEB).change(stats=(STATS, replace(STATS, node="n2", unreached=(NODE.id,))))), "51420"),
+    "port-in-use": (Shop(WEB).report(unbound=(("0.0.0.0", 8080, "in use"),)), "free the port"),
+    "endpoint-refused": (
+        Shop(WEB).report(left_out=(LeftOut(deployment="shop", service="web", endpoint="http", why="too long"),)),
+        "zlayer ship",
+    ),
+    "certificate-not-issued": (with_certificate(source="acme", state="expired"), "certificate renew www.test"),
+    "certificate-not-added": (with_certificate(source="", state="missing"), "certificate add www.test"),
+    "schedule-disabled": (cron(job=replace(JOB, is_enabled=False)), "cron enable shop/web"),
+    "schedule-invalid": (cron(timezone="Mars/Olympus"), "zlayer job run shop/web"),
+    "schedule-held": (
+        Shop(CRON, service("db")).change(jobs={"web": JOB}, scales={"db": waiting_scale(None, 9.0)}, views={"db": []}),
+        "zlayer restore --all",
+    ),
+    "run-open": (cron(run("running")), ""),
+    "run-failed": (cron(run("failed")), "zlayer job logs shop/web/4"),
+    "requests-fail": (Shop(WEB).report(failing=(failing("web"),)), "zlayer logs shop/web"),
+    "too-many-requests": (Shop(WEB).report(traffic=RUSH), "zlayer scale shop/web 2"),
+    "blocked-by-run": (blocked_by_run(), "zlayer job cancel shop/report/4"),
+    "path-broken": (
+        Shop(WEB).report(failing_paths=(FailingPath("shop/web", "GET /a", 2, 1, 20, 20),)),
+        "zlayer rollout undo shop --to 1",
+    ),
+}
+# Only `why` looks into the container or reads events. `status` has the advice of the failing check, or no problem
+INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreached"}
+# Found in the reports of all nodes, which do not decide a deploy
+OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken"}
+OF_THE_CLUSTER |= {"certificate-not-issued", "certificate-not-added"}
+
+
+def test_each_kind_has_a_case() -> None:
+    assert CASES.keys() == KINDS.keys()
+
+
+@pytest.mark.parametrize("kind", CASES)
+def test_status_why_and_a_failed_deploy_give_the_same_fix(kind: str) -> None:
+    shop, part = CASES[kind]
+    name = "api" if kind == "not-rolled-out" else "web"
+    evidence, state = shop.evidence(), shop.progress()
+    fix = explain_service(evidence, name).fix
+    assert part in fix if part else not fix
+    if kind not in OF_THE_CLUSTER:
+        assert evidence.services[name].conditions[0].kind == kind
+    if kind in INSPECTED:
+        return
+    listed = [one for one in shop.problems().problems if f"shop/{name}" in one.services or one.kind == "deploy"]
+    own = [problem.advice for problem in listed if problem.kind != "node"]
+    is_error = KINDS[kind].severity == "wrong" and kind != "unanswered"  # a deploy still waits for that answer
+    assert own or not is_error, "status lists each condition that does not resolve itself"
+    assert not fix or set(own) <= {fix}
+    if kind in OF_THE_CLUSTER or not fix or KINDS[kind].severity == "note" or kind == "schedule-held":
+        return
+    assert explain_deployment(evidence).fix == state.deployment.fix == fix
+    assert _failure("shop", 2, state, 1.0, has_timeout=False).fix.startswith(fix) or state.services[0].awaits_decision
+    assert verdict_of(state).state == "good" or verdict_of(state).fix == fix
+
+
+@pytest.mark.parametrize("kind", ["cannot-start", "out-of-memory", "too-large", "node-drained", "crashed"])
+def test_the_fix_after_a_roll_back_needs_no_replica(kind: str) -> None:
+    before = CASES[kind][0].observed
+    reason = find_failure(before.views["web"][0], before.record.spec.services["web"])
+    fields = {"rolled_back_from": 1, "restores": 0, "rolled_back_because": "it failed", "rolled_back_reason": reason}
+    shop = with_record(**fields).change(rollouts={"web": replace(ROLLING, state="rolled-back")})
+    (finding,), state = findings_of(shop.problems()), shop.progress()
+    assert finding.fix == explain_service(shop.evidence(), "web").fix == verdict_of(state).fix
+    assert _failure("shop", 1, state, 1.0, has_timeout=False).fix.startswith(finding.fix)
+    assert (CASES["rolled-back" if kind == "crashed" else kind][1]) in finding.fix
