@@ -9,6 +9,7 @@ from rig.data.row_client import longest_pause_s
 from histories.failover.rules import find_overlaps, settle
 from histories.failover.simulated import SimulatedWorld, simulate
 from histories.failover.steps import History, Step, make_history
+from zlayer.errors import ForbiddenError
 
 CUT = Step("cut_pair", "primary", 0.2, "standby")
 EPISODES = {
@@ -272,3 +273,19 @@ async def test_a_drain_of_the_standby_during_its_takeover_stops_no_database(worl
         await asyncio.sleep(0.2)
     await await_primary(world, roles["spare"])
     assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 15
+
+
+@in_world("three servers")
+async def test_a_removed_leader_does_not_store_its_own_refusal_as_the_problem_of_a_standby(world, roles) -> None:
+    refusals = asyncio.Queue()
+
+    async def refuse(*_) -> None:
+        refusals.put_nowait(None)
+        raise ForbiddenError("this node was removed from the cluster", fix="zlayer join TOKEN")
+
+    world.server.standbys._parts.nodes.ask = refuse
+    async with asyncio.timeout(300):
+        for _ in range(30):
+            await refusals.get()
+            assert "removed" not in (await world.read_standby())["problem"]
+    del world.server.standbys._parts.nodes.ask

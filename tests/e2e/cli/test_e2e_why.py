@@ -2,6 +2,7 @@
 
 import functools
 import json
+import signal
 import subprocess
 import sys
 
@@ -115,3 +116,29 @@ def test_the_named_command_enables_what_an_operator_disabled(shared: Instance) -
         refused = shared.zlayer("why", target, check=False)
         assert refused.returncode != 0
         assert text in refused.stderr
+
+
+def test_a_first_deploy_reports_a_crash_at_once_and_continues_after_ctrl_c(shared: Instance) -> None:
+    script = "echo 'TypeError: PORT is no number'; seq 30; exit 3"
+    file = shared.spec_file(deployment("first", web=service("web:v1", command={"entrypoint": ["sh", "-c", script]})))
+    with shared.spawn("deploy", str(file), "--timeout", "60s", stderr=subprocess.PIPE) as deploy:
+        assert deploy.stderr is not None
+        lines = []
+        while (line := deploy.stderr.readline().decode()) and "Ctrl-C" not in line:
+            lines.append(line.strip())
+        deploy.send_signal(signal.SIGINT)
+        assert deploy.wait(20) == 130
+    assert (lines[-1], "leaves the deploy running" in line) == ("error: TypeError: PORT is no number", True)
+    assert shared.json("get", "services", "first")[0]["status"] == "deploying"
+
+
+def test_the_last_lines_of_a_healthy_replica_are_not_those_of_its_predecessor(shared: Instance) -> None:
+    def worker(script: str) -> str:
+        return deployment(
+            "lab", worker=service("web:v1", endpoints=[], health={}, command={"entrypoint": ["sh", "-c", script]})
+        )
+
+    shared.deploy(worker("trap 'echo FATAL: told to stop; exit 0' TERM; sleep 999 & wait"))
+    shared.deploy(worker("echo working; exec sleep 999"))
+    view = shared.json("why", "lab/worker")
+    assert ([line.partition(" ")[2] for line in view["log"]], view["error_line"]) == (["working"], "")

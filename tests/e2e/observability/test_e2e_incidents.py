@@ -98,7 +98,8 @@ def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident
     shop.wait_until_well()
     messages = shop.hook.messages[known:]
     print(*(message["text"] for message in messages), sep="\n--\n")
-    assert [message["kind"] for message in messages].count("failure") == 1, "one cause is one notification"
+    raised = [{one["id"] for one in message["problems"] if one["state"] == "new"} for message in messages]
+    assert set().union(*raised) == raised[0], "one cause is one notification"
     assert not expected.is_outage or OUTAGE_TIMES.search(messages[-1]["text"])
 
     def read_history() -> str:

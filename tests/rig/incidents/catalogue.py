@@ -98,6 +98,8 @@ def the_database_is_frozen(shop: Shop) -> Story:
 
 
 def the_database_hangs(shop: Shop) -> Story:
+    shop.services["db"]["health"] |= {"timeout": "1s", "retries": 1}  # sooner than the requests count as failing
+    shop.deploy()
     pid = shop.replica("db")["pid"]
     os.kill(pid, signal.SIGSTOP)
     try:

@@ -1116,6 +1116,14 @@ def migrating(folder: Path, timeout_s: float = 300.0) -> Machine:
     return machine
 
 
+async def test_a_standby_reports_its_copy_and_not_the_script_that_makes_it(tmp_path: Path) -> None:
+    machine = migrating(tmp_path / "machine")
+    machine.service = msgspec.structs.replace(machine.service, follows="shop/db")
+    async with running(machine):
+        await until(lambda: "copies the database" in repr(machine.statuses))
+    assert "runs: migrate" not in repr(machine.statuses)
+
+
 async def test_a_secret_that_an_init_step_prints_is_not_reported(tmp_path: Path) -> None:
     class FailingRuntime(MigratingRuntime):
         def _end_migration(self, container_id: str) -> None:

@@ -14,7 +14,19 @@ const OF_REPLICAS = ["service", "replicas", "requests", "restarts"]; // kinds fo
 // The service or deployment whose logs concern the problem; empty: none.
 export const logsOf = ({ subject, services, deployment }) => (services.includes(subject) ? subject : deployment);
 
-export function problemList(live, problems) {
+const idOf = ({ kind, subject }) => `${kind}/${subject}`;
+
+// Problems with one cause are one row, as in `zlayer status`. The job of a failed deploy keeps its own row.
+function withEffects(all) {
+  const isPartOf = (part, cause) =>
+    part.part_of === idOf(cause) && cause.kind !== "deploy" && ["error", part.severity].includes(cause.severity);
+  return all
+    .filter((one) => !one.part_of || !all.some((cause) => isPartOf(one, cause)))
+    .map((cause) => ({ ...cause, effects: all.filter((part) => isPartOf(part, cause)) }));
+}
+
+export function problemList(live, all) {
+  const problems = withEffects(all);
   if (!problems.length) return null;
   const list = (some, isFolded = false) =>
     h("ul", { class: "findings problems", "aria-label": "Problems" }, some.map((one) => row(live, one, isFolded)));
@@ -24,7 +36,9 @@ export function problemList(live, problems) {
 }
 
 function row(live, problem, isFolded) {
-  const { kind, subject, severity, summary, cause, since } = problem;
+  const { kind, subject, severity, cause, since, concurrent, effects } = problem;
+  const summary = concurrent ? `${concurrent}; at the same time, ${problem.summary}` : problem.summary;
+  const lead = effects.some((one) => one.concurrent) ? "At the same time: " : "Also: ";
   const [isChange, place, target] = [kind === "change", placeOf(problem), logsOf(problem)];
   const isExplained = isChange || problem.command.startsWith("zlayer why ");
   const [, run] = /^zlayer job logs \S+\/(\d+)$/.exec(problem.command) ?? [];
@@ -44,6 +58,7 @@ function row(live, problem, isFolded) {
       since > 0 && severity !== "notice" && [" ", h("span", { class: "quiet since" }, `since ${minute(since)}`)],
       cause && h("div", null, cause),
       hasLastLine && lastLine(live, target),
+      effects.length > 0 && h("div", null, lead + effects.map((one) => one.summary).join("; ")),
       problem.command && !isExplained && !run && h("div", null, command(problem.command)),
     ),
     h(
