@@ -183,6 +183,7 @@ KINDS: Mapping[str, Kind] = {
     "run-failed": Kind(
         "run", "wrong", "zlayer job logs {p.subject}; fix the cause, then: zlayer job run {p.service}", may_follow=True
     ),
+    "run-undid-deploy": Kind("run", "wrong", "zlayer job logs {p.subject}; " + _CORRECT),
     # What only the reports of all nodes show (zlayer/control/problems)
     "requests-fail": Kind("requests", "wrong", "zlayer logs {p.service}", may_follow=True),
     "too-many-requests": Kind("requests", "wrong", "zlayer scale {p.service} {p.count}", may_follow=True),

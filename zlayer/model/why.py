@@ -57,3 +57,4 @@ class WhyView(msgspec.Struct, frozen=True, kw_only=True):
     log: tuple[str, ...] = ()  # the last lines of the replica's log
     error_line: str = ""  # the line near the log's end that states an exception or a fatal error, without its time
     allocation: str = ""  # of the replica `log_of`, whose predecessors had the same name
+    attempt: int = 0  # the crashed attempt that wrote the log; 0: the newest one

@@ -117,8 +117,7 @@ def start_slowly(shop: Shop) -> None:
 
 
 def migrate_for_long(shop: Shop) -> None:
-    shop.services["migrate"]["command"]["args"] = ["sql", "select pg_sleep(12)"]
-    shop.services["web"]["env"]["PRICES"] = "1"
+    shop.add_migration("select pg_sleep(12)")
     shop.deploy()
 
 

@@ -199,9 +199,12 @@ def a_deploy_asks_for_too_much(shop: Shop) -> Story:
 
 
 def a_migration_fails(shop: Shop) -> Story:
-    shop.services["migrate"]["command"]["args"] = ["sql", "alter table bookz add price int"]
-    shop.services["web"]["env"]["PRICES"] = "1"
-    yield from _fail_deploy(shop, Expected("shop/migrate|shop/web", "migrate", "migrate", is_outage=False))
+    shop.add_migration("select 1")
+    shop.deploy()
+    shop.reset_file()
+    shop.add_migration("alter table bookz add price int")
+    cause = r"migrate has failed: run \d+ failed"
+    yield from _fail_deploy(shop, Expected("shop/web", cause, cause, log='"bookz" does not exist', is_outage=False))
 
 
 # -- the machine -------------------------------------------------------------------------------------------------------
@@ -228,7 +231,7 @@ def a_cron_fails(shop: Shop) -> Story:
     shop.deploy()
     shop.node.zlayer("job", "run", "shop/nightly")
     advice = yield Expected("shop/nightly", "exited with code 1", "shop/nightly ran", "shop", is_outage=False)
-    shop.node.zlayer("exec", "shop/db", "--", "psql", "-c", "create table carts (id int)")
+    shop.sql("create table carts (id int)")
     shop.type_advice(advice)
 
 

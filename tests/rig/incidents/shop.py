@@ -1,4 +1,4 @@
-"""The app `shop` with visitors and a webhook: web, api, worker, PostgreSQL, a migration and a cron."""
+"""The app `shop` with visitors and a webhook: web, api, worker, PostgreSQL and a cron."""
 
 import contextlib
 import http.client
@@ -60,8 +60,6 @@ def shop_services(database_image: str) -> Services:
     checked = {"interval": "300ms", "timeout": "2s", "retries": 3}
     server = lasting | {"health": checked | {"check": {"type": "tcp", "port": 8080}}, "keep_files": True}
     endpoint = {"name": "http", "protocol": "http", "port": 8080}
-    needs_tables = [{"service": "db"}, {"service": "migrate", "condition": "completed"}]
-    tables = "create table if not exists visits (page text); create table if not exists orders (id int)"
     return {
         "db": {
             **lasting,
@@ -72,13 +70,12 @@ def shop_services(database_image: str) -> Services:
             "backup": {"schedule": "never"},
             "stop": {"grace": "2s", "drain": "0s"},
         },
-        "migrate": python("sql", tables, rtype="job", depends=[{"service": "db"}], job={"retries": 0}),
         "api": python("serve", **server, endpoints=[endpoint]),
         "web": python(
             "serve",
             **server,
             endpoints=[endpoint | {"expose": "public"}],
-            depends=needs_tables,
+            depends=[{"service": "db"}],
             env={"API_URL": "${URL:api}", "ORDERS": "orders"},
             resources={"memory": "64Mi"},
         ),
@@ -114,6 +111,18 @@ class Shop:
         """Write the file of the healthy app."""
         self.services = shop_services(self.database_image)
         self.write()
+
+    def add_migration(self, statement: str) -> None:
+        """Change the file, so that a new version of `web` waits for a migration."""
+        self.services["migrate"] = python(
+            "sql", statement, rtype="job", depends=[{"service": "db"}], job={"retries": 0}
+        )
+        self.services["web"]["depends"].append({"service": "migrate", "condition": "completed"})
+        self.services["web"]["env"]["SCHEMA"] = statement
+
+    def sql(self, statement: str) -> None:
+        """Run a statement in the database."""
+        self.node.zlayer("exec", "shop/db", "--", "psql", "-c", statement)
 
     def type_advice(self, advice: str, **values: str) -> None:
         """Run the last command in a piece of advice. `values`: for its placeholders."""
@@ -187,6 +196,7 @@ def running_shop(database_image: str) -> Iterator[Shop]:
         with WebReceiver(channel) as hook:
             shop = Shop(node, hook, database_image)
             shop.deploy()
+            shop.sql("create table visits (page text); create table orders (id int)")
             node.zlayer("notify", "add", "hook", f"http://127.0.0.1:{HOOK_PORT}/")
             with shop.visitors():
                 shop.wait_until_well()

@@ -152,6 +152,9 @@ async def _last_lines(view: WhyView, deps: ServerDeps, limits: ApiLimits) -> tup
     deployment, service, number = view.log_of.split("/")
     spec = deps.deployments.record(deployment).spec.services.get(service)
     is_run = spec is not None and has_runs(spec)
+    replicas = (
+        one for one in deps.deployments.allocations(deployment, service) if one.allocation.id == view.allocation
+    )
     query = LogQuery(
         deployment=deployment,
         service=service,
@@ -161,7 +164,7 @@ async def _last_lines(view: WhyView, deps: ServerDeps, limits: ApiLimits) -> tup
         run=int(number) if is_run else 0,
         allocation=view.log_allocation or view.allocation,
         since=None,
-        previous=False,
+        previous=any(one.status is not None and one.status.attempt > view.attempt > 0 for one in replicas),
         timestamps=True,
     )
     try:

@@ -113,8 +113,7 @@ def list_findings(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> lis
 
 def findings_of(listed: ProblemList) -> list[Finding]:
     """Return the server's list without its notices. Problems with one cause are one finding."""
-    # The job of a failed deploy keeps its own line, which leads to its output
-    causes = {problem.id: problem for problem in listed.problems if problem.kind != "deploy"}
+    causes = {problem.id: problem for problem in listed.problems}
     parts: dict[str, list[ProblemView]] = {}
     errors, warnings = list[ProblemView](), list[ProblemView]()
     for problem in listed.problems:

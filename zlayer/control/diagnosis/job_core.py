@@ -4,13 +4,14 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from zlayer.control.diagnosis.observed_core import Survey
+from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.jobs.cron_core import schedule_problem
 from zlayer.control.jobs.job_status_core import is_obsolete
 from zlayer.model.advice_core import make_condition
 from zlayer.model.conditions import Condition
 from zlayer.model.deployment import Service
 from zlayer.model.former_messages_core import read_message
+from zlayer.model.jobs import RunRecord
 from zlayer.model.storage.missing_data_core import waits_for_data
 
 
@@ -36,4 +37,11 @@ def list_job_conditions(survey: Survey, service: Service) -> Iterator[Condition]
         yield make_condition("run-open", place, f"{name} is {run.state}{f': {text}' if text else ''}", text)
     elif run.state == "failed" and not is_obsolete(observed.record, job, run):
         summary = f"run {run.run} of {name} failed: {text or 'the reason is not known'}"
-        yield make_condition("run-failed", place, summary, text)
+        kind = "run-undid-deploy" if run is find_undoing_run(observed) else "run-failed"
+        yield make_condition(kind, place, summary, text)
+
+
+def find_undoing_run(observed: ObservedDeployment) -> RunRecord | None:
+    """Return the failed run of the deploy that was rolled back. Another run would have the restored definition."""
+    runs = (run for own in observed.runs.values() for run in own if run.revision == observed.record.rolled_back_from)
+    return next((run for run in runs if (run.trigger, run.state) == ("deploy", "failed")), None)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from zlayer.control.diagnosis.job_core import list_job_conditions
+from zlayer.control.diagnosis.job_core import find_undoing_run, list_job_conditions
 from zlayer.control.diagnosis.listeners_core import find_unserved
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
@@ -141,6 +141,8 @@ def check_revision(survey: Survey, name: str) -> Condition | None:
 def advise_on_roll_back(observed: ObservedDeployment) -> str:
     """Return what to do about the revision that was rolled back."""
     reason = read_roll_back(observed.record)[1]
+    if not reason.kind and (run := find_undoing_run(observed)) is not None:
+        return advise("run-undid-deploy", replace(observed.place(run.service), number=run.run))
     kind = reason.kind if kind_of(reason.kind).outlasts_replica else "rolled-back"
     return reason.fix or advise(kind, place_of(reason, observed.place(reason.service)))
 

@@ -43,7 +43,7 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
     for key, problem in problems.items():
         service = services.get(problem.services[0].lower()) if len(problem.services) == 1 else None
         is_free = service is not None and service.deployment in status.records and not problem.part_of
-        linked[key] = problem
+        linked[key] = problem = _with_fix_of_job(problem, service)
         if service is not None and is_free:
             related = by_deployment[service.deployment.lower()]
             linked[key] = _link(problem, service, causes_of(service.deployment), related, status)
@@ -53,6 +53,12 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
             linked[key] = replace(linked[key], part_of=failed, keeps_entry=True)
     flat = {key: _with_root(problem, linked) for key, problem in linked.items()}
     return dict(sorted(flat.items(), key=lambda item: bool(item[1].part_of)))
+
+
+def _with_fix_of_job(problem: Problem, service: ServiceDetails | None) -> Problem:
+    worst = service.conditions[0] if service is not None and service.conditions else None
+    is_explained = problem.kind == "job" and worst is not None and worst.severity == "wrong"
+    return replace(problem, fix=worst.fix) if worst is not None and is_explained else problem
 
 
 def _find_failed_outage(progress: DeploymentProgress, problems: Mapping[str, Problem]) -> str:
@@ -72,8 +78,6 @@ def _link(
         concurrent, fix = without_output(outage.summary), outage.fix or problem.fix
         linked = replace(problem, concurrent=concurrent, fix=fix, part_of=outage.problem, keeps_entry=True)
         return replace(linked, concurrent_service=f"{service.deployment}/{outage.service}")
-    if problem.kind == "job" and service.conditions and service.conditions[0].severity == "wrong":
-        return replace(problem, fix=service.conditions[0].fix)
     down = own.get("service") or own.get("replicas")
     if problem.kind == "restarts" and down is not None:
         return replace(problem, part_of=down.id, keeps_entry=True)

@@ -16,11 +16,15 @@ _INTERRUPTIONS = ("failover", "restarts", "node")  # visitors may notice these, 
 def select_outages(
     problems: Iterable[ProblemView], spec: Deployment, service: str, since: float, until: float
 ) -> tuple[Outage, ...]:
-    """Return the outages of a service, of the services that it needs, and of their nodes, the oldest first. An empty
-    `service`: those of the whole deployment."""
+    """Return the outages of a service, of the services that it needs, and of their nodes, and the failed deploys,
+    the oldest first. An empty `service`: those of the whole deployment."""
     names = {service, *list_needs(spec, service)} if service else spec.services.keys()
     concerned = {f"{spec.name}/{name}" for name in names}
-    outages = (_to_outage(problem) for problem in problems if _interrupts(problem, concerned))
+    outages = (
+        _to_outage(problem)
+        for problem in problems
+        if _interrupts(problem, concerned) or problem.id == f"deploy/{spec.name}"
+    )
     return tuple(sorted((outage for outage in outages if _overlaps(outage, since, until)), key=lambda one: one.at))
 
 

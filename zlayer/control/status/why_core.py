@@ -12,6 +12,7 @@ import msgspec
 
 from zlayer.control.diagnosis.causes_core import Causes, may_follow
 from zlayer.control.diagnosis.certificates_core import find_bad_certificate
+from zlayer.control.diagnosis.job_core import find_undoing_run
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.reasons_core import read_roll_back
 from zlayer.control.diagnosis.service_core import (
@@ -76,7 +77,9 @@ def explain_replica(evidence: Evidence, service: str, replica: int) -> WhyView |
     name = name_of(view)
     facts = [_declaration_fact(evidence, service), *replica_facts(view, evidence.survey)]
     return _with_log(
-        _make_view(name, _with_needs(evidence, service, facts), f"{name} is ready: it gets requests"), view
+        _make_view(name, _with_needs(evidence, service, facts), f"{name} is ready: it gets requests"),
+        view,
+        evidence.survey,
     )
 
 
@@ -133,17 +136,23 @@ def _with_telling_log(evidence: Evidence, service: str, view: WhyView) -> WhyVie
         service = outage.service
     elif worst.name == "requests":
         service = next(iter(evidence.causes.needs.behind(service)), service)
+    elif worst.name == "declared" and (run := find_undoing_run(observed)) is not None:
+        return msgspec.structs.replace(view, log_of=f"{observed.place(run.service).service}/{run.run}")
     elif view.state == "note" and (failed := _failed_replica(observed, service)) is not None:
-        return msgspec.structs.replace(_with_log(view, failed), log_allocation=failed.allocation.id)
+        return msgspec.structs.replace(_with_log(view, failed, evidence.survey), log_allocation=failed.allocation.id)
     if has_runs(observed.record.spec.services[service]):
         runs = observed.runs.get(service, ())
         return msgspec.structs.replace(view, log_of=f"{observed.place(service).service}/{runs[-1].run}" if runs else "")
     replica = find_furthest(evidence.survey, list_shown(observed, service))
-    return view if replica is None or observed.record.deleting else _with_log(view, replica)
+    return view if replica is None or observed.record.deleting else _with_log(view, replica, evidence.survey)
 
 
-def _with_log(view: WhyView, replica: AllocationView) -> WhyView:
-    return msgspec.structs.replace(view, log_of=name_of(replica), allocation=replica.allocation.id)
+def _with_log(view: WhyView, replica: AllocationView, survey: Survey) -> WhyView:
+    """In a crash loop, the attempt that has just started has not printed its error yet."""
+    status, facts = replica.status, replica_facts(replica, survey)
+    has_crashed = any((fact.name, fact.state) == ("process", "wrong") for fact in facts)
+    attempt = status.attempt - (status.phase != "stopped") if status is not None and has_crashed else 0
+    return msgspec.structs.replace(view, log_of=name_of(replica), allocation=replica.allocation.id, attempt=attempt)
 
 
 def explain_deployment(evidence: Evidence) -> WhyView:

@@ -156,6 +156,12 @@ def test_why_reads_the_log_of_the_replica_that_serves_and_not_that_of_its_predec
     assert (view.state, view.log_of, view.allocation, view.log_allocation) == ("ok", "shop/db/1", "db-1", "")
 
 
+def test_in_a_crash_loop_why_reads_the_log_of_the_attempt_that_has_crashed() -> None:
+    started = {"attempt": 3, "health": "starting", "started_at": NOW - 1, "last_exit": CRASHED["exit"]}
+    shop = Shop(DB).change(views={"db": [replica(DB, started, attempt=3, failures=2)]})
+    assert explain_service(shop.evidence(), "db").attempt == 2
+
+
 def test_a_failed_rollout_is_never_called_ready() -> None:
     shop = Shop(DB)
     shop.change(rollouts={"db": replace(shop.observed.rollouts["db"], state="failed", message="GET / answered 500")})

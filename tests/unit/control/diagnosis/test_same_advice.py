@@ -84,6 +84,12 @@ def cron(*runs: RunRecord, job: JobRecord = JOB, **fields: Any) -> Shop:
     return Shop(replace(CRON, **fields)).change(jobs={"web": job}, runs={"web": runs})
 
 
+def undone_by_run() -> Shop:
+    shop = cron(replace(run("failed"), trigger="deploy", revision=1), rtype="job", schedule=None)
+    fields = {"rolled_back_from": 1, "restores": 0, "rolled_back_because": "shop.api did not start"}
+    return shop.change(record=replace(shop.observed.record, **fields))
+
+
 def waiting_for_db() -> Shop:
     web, db = service(needs=["db"]), service("db")
     prepared = replica(web, {"phase": "pulling", "prepared": True}, desired="prepared", waits_for="waits until db runs")
@@ -192,6 +198,7 @@ CASES: dict[str, tuple[Shop, str]] = {
     ),
     "run-open": (cron(run("running")), ""),
     "run-failed": (cron(run("failed")), "zlayer job logs shop/web/4"),
+    "run-undid-deploy": (undone_by_run(), "zlayer job logs shop/web/4; correct the mistake, then: zlayer ship"),
     "requests-fail": (Shop(WEB).report(failing=(failing("web"),)), "zlayer logs shop/web"),
     "too-many-requests": (Shop(WEB).report(traffic=RUSH), "zlayer scale shop/web 2"),
     "blocked-by-run": (blocked_by_run(), "zlayer job cancel shop/report/4"),

@@ -16,10 +16,10 @@ export const logsOf = ({ subject, services, deployment }) => (services.includes(
 
 const idOf = ({ kind, subject }) => `${kind}/${subject}`;
 
-// Problems with one cause are one row, as in `zlayer status`. The job of a failed deploy keeps its own row.
+// Problems with one cause are one row, as in `zlayer status`.
 function withEffects(all) {
   const isPartOf = (part, cause) =>
-    part.part_of === idOf(cause) && cause.kind !== "deploy" && ["error", part.severity].includes(cause.severity);
+    part.part_of === idOf(cause) && ["error", part.severity].includes(cause.severity);
   return all
     .filter((one) => !one.part_of || !all.some((cause) => isPartOf(one, cause)))
     .map((cause) => ({ ...cause, effects: all.filter((part) => isPartOf(part, cause)) }));
