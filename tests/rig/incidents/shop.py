@@ -33,9 +33,9 @@ LIMITS = with_limits(
 )
 QUICK_NODE = """
 import zlayer.node.agent.disk_survey as survey, zlayer.node.history.recorder as recorder
-import zlayer.control.problems.history_core as history
+import zlayer.control.problems.history_core as history, zlayer.control.problems.services_core as services
 from zlayer.config import RestartLimits
-history.RETURN_S = 2.0
+history.RETURN_S, services.CHANGE_S = 2.0, 30.0
 survey.CHECK_EVERY_S = recorder.EVERY_S = 1.0
 quick = lifecycle.copy_config
 lifecycle.copy_config = lambda config: msgspec.structs.replace(quick(config), restart=RestartLimits(0.3, 1.0))

@@ -42,11 +42,10 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
     linked = {}
     for key, problem in problems.items():
         service = services.get(problem.services[0].lower()) if len(problem.services) == 1 else None
-        is_free = service is not None and service.deployment in status.records and not problem.part_of
-        linked[key] = problem = _with_fix_of_job(problem, service)
-        if service is not None and is_free:
+        linked[key] = _with_fix_of_job(problem, service)
+        if service is not None and service.deployment in status.records and not problem.part_of:
             related = by_deployment[service.deployment.lower()]
-            linked[key] = _link(problem, service, causes_of(service.deployment), related, status)
+            linked[key] = _link(linked[key], service, causes_of(service.deployment), related, status)
     for progress in status.deployments:
         key, failed = problem_id("deploy", progress.deployment.name), _find_failed_outage(progress, linked)
         if key in linked and failed:
