@@ -65,8 +65,14 @@ def assert_names_cause(line: str, expected: Expected) -> None:
 
 def read_pages(shop: Shop, expected: Expected) -> str:
     """Check the first lines of `status` and `why`, and return their advice."""
-    status = shop.node.zlayer("status", check=False).stdout
-    why = shop.node.zlayer("why", expected.target).stdout
+
+    def read(*words: str) -> str:
+        """`status` leaves out the line of a log if a busy node does not answer in time."""
+        page = shop.node.zlayer(*words, check=False).stdout
+        return page if re.search(expected.log, page) else ""
+
+    status = shop.node.wait(lambda: read("status"), f"status with {expected.log}")
+    why = shop.node.wait(lambda: read("why", expected.target), f"why with {expected.log}")
     print(status, why, sep="\n")
     findings = status.split("\n\n")[1].splitlines()
     assert_names_cause(findings[0], expected)

@@ -203,8 +203,8 @@ def a_migration_fails(shop: Shop) -> Story:
     shop.deploy()
     shop.reset_file()
     shop.add_migration("alter table bookz add price int")
-    cause = r"migrate has failed: run \d+ failed"
-    yield from _fail_deploy(shop, Expected("shop/web", cause, cause, log='"bookz" does not exist', is_outage=False))
+    cause = r"migrate( has failed)?: run \d+ failed"
+    yield from _fail_deploy(shop, Expected("", cause, cause, log='"bookz" does not exist', is_outage=False))
 
 
 # -- the machine -------------------------------------------------------------------------------------------------------

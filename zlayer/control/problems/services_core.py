@@ -17,7 +17,7 @@ from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, U
 from zlayer.control.replicas.restart_core import describe_postponed_restart
 from zlayer.model.advice_core import Place, advise, find_fix
 from zlayer.model.allocation import AllocationView
-from zlayer.model.api import DeploymentDetails, ServiceDetails
+from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
 from zlayer.model.former_messages_core import without_advice
@@ -32,8 +32,8 @@ _CHANGING_STATES = ("pending", "deploying", "deleting")
 
 def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     """Yield the deployments whose last deploy failed, and those that are being deleted."""
-    for details in (progress.deployment for progress in status.deployments):
-        name = details.name
+    for progress in status.deployments:
+        details, name = progress.deployment, progress.deployment.name
         yield Good("deploy", name)
         is_back = details.rolled_back_from is not None
         if details.status == "deleting":
@@ -49,7 +49,9 @@ def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]
                 subject=name,
                 severity="warning" if details.status in _GOOD_STATES else "error",
                 summary=f"revision {revision} of {name} {'failed and was rolled back' if is_back else 'failed'}",
-                cause=without_advice((details.rolled_back_because if is_back else "") or details.message, details.fix),
+                cause=without_advice(
+                    (details.rolled_back_because if is_back else "") or _describe_failure(progress), details.fix
+                ),
                 command=f"zlayer why {name}",
                 fix=details.fix,
                 deployment=name,
@@ -57,6 +59,13 @@ def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]
             )
         elif not details.is_settled:
             yield Undecided("deploy", name)
+
+
+def _describe_failure(progress: DeploymentProgress) -> str:
+    """Return the deployment's message. That of a job has only the number of its run, so its name is added."""
+    message = progress.deployment.message
+    jobs = (one.name for one in progress.services if one.rtype != "service" and message and one.message == message)
+    return next((f"{job}: {message}" for job in jobs), message)
 
 
 def find_unready_services(status: ClusterStatus, now: float) -> Iterator[Finding]:
