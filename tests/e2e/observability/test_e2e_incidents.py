@@ -116,6 +116,23 @@ def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident
     shops.restore(shop)
 
 
+@pytest.mark.long
+def test_no_backup_target_is_one_warning_and_one_notification(shops: SharedShop) -> None:
+    shop = shops.get()  # not restored afterwards: the target and the volumes stay
+    known = len(shop.hook.messages)
+    for name in ("db", "worker", "api"):
+        volumes = shop.services[name].get("volumes", [{"name": name, "target": "/files"}])
+        shop.services[name] |= {"volumes": volumes, "backup": {"method": "files", "proof": {"every": "never"}}}
+    shop.deploy()
+    shop.node.wait(lambda: shop.hook.messages[known:] and len(shop.problems()) == 4, "an entry for each service")
+    findings = shop.node.zlayer("status").stdout.split("\n\n")[1].splitlines()
+    assert [line for line in findings if not line.startswith(" ")] == ["▲ there is no backup target"]
+    shop.type_advice(findings[-1], NAME="disk", ADDRESS=str(shop.node.base / "target"))
+    shop.wait_until_well()
+    failures = [message["title"] for message in shop.hook.messages[known:] if message["kind"] == "failure"]
+    assert failures == ["there is no backup target"]
+
+
 def start_slowly(shop: Shop) -> None:
     shop.services["web"]["env"]["START_S"] = "12"
     shop.services["web"]["health"] = shop.services["web"]["health"] | {"start_grace": "60s"}

@@ -212,7 +212,7 @@ def a_migration_fails(shop: Shop) -> Story:
 
 def the_node_is_left_drained(shop: Shop) -> Story:
     shop.node.zlayer("node", "drain", "node-1", "--force", "--no-wait")
-    shop.type_advice((yield Expected("shop/db|node-1", "drained", "drained")))
+    shop.type_advice((yield Expected("", "node-1(, which)? is drained", "is drained")))
 
 
 def the_firewall_drops_the_port(shop: Shop) -> Story:
@@ -233,15 +233,6 @@ def a_cron_fails(shop: Shop) -> Story:
     advice = yield Expected("shop/nightly", "exited with code 1", "shop/nightly ran", "shop", is_outage=False)
     shop.sql("create table carts (id int)")
     shop.type_advice(advice)
-
-
-def there_is_no_backup_target(shop: Shop) -> Story:
-    for name in ("db", "worker", "api"):
-        volumes = shop.services[name].get("volumes", [{"name": name, "target": "/files"}])
-        shop.services[name] |= {"volumes": volumes, "backup": {"method": "files", "proof": {"every": "never"}}}
-    shop.deploy()
-    advice = yield Expected("", "there is no backup target", "", "shop/db", is_outage=False)
-    shop.type_advice(advice, NAME="disk", ADDRESS=str(shop.node.base / "target"))
 
 
 FIRST_WEEK: tuple[Incident, ...] = (
@@ -270,5 +261,4 @@ OTHERS: tuple[Incident, ...] = (
     the_node_is_left_drained,
     the_firewall_drops_the_port,
     a_cron_fails,
-    there_is_no_backup_target,
 )

@@ -50,8 +50,20 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
         key, failed = problem_id("deploy", progress.deployment.name), _find_failed_outage(progress, linked)
         if key in linked and failed:
             linked[key] = replace(linked[key], part_of=failed, keeps_entry=True)
+    linked |= _join_drained(linked)
     flat = {key: _with_root(problem, linked) for key, problem in linked.items()}
     return dict(sorted(flat.items(), key=lambda item: bool(item[1].part_of)))
+
+
+def _join_drained(problems: Mapping[str, Problem]) -> dict[str, Problem]:
+    """Return the services that wait for one drained node as parts of the first of them: a drain is no problem."""
+    waiting = (one for one in problems.values() if one.condition == "node-drained" and not one.part_of)
+    firsts: dict[tuple[str, bool], str] = {}
+    joined = {}
+    for problem in sorted(waiting, key=lambda one: one.kind != "service"):
+        if (first := firsts.setdefault((problem.fix, problem.is_silent), problem.id)) != problem.id:
+            joined[problem.id] = replace(problem, part_of=first, keeps_entry=True)
+    return joined
 
 
 def _with_fix_of_job(problem: Problem, service: ServiceDetails | None) -> Problem:

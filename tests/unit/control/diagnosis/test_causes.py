@@ -126,6 +126,13 @@ def test_invariants_of_any_app_in_any_state(
         assert explain_deployment(evidence).facts[0].name in {one.name.removeprefix("shop/") for one in findings}
 
 
+def test_the_services_that_wait_for_one_drained_node_are_one_line() -> None:
+    waiting = {"node": None, "unplaced": "one is drained; to undo: zlayer node undrain one"}
+    shop = Shop(DB, WEB).change(views={"db": [replica(DB, **waiting)], "web": [replica(WEB, **waiting)]})
+    (finding,) = findings_of(shop.problems())
+    assert (finding.fix, finding.effects) == ("zlayer node undrain one", "also: shop/web has no ready replica")
+
+
 def test_no_backup_target_is_one_line_with_an_entry_for_each_service() -> None:
     plan = DataPlan(line="0 3 * * *", since=0.0, interval_s=86400.0, failures=1, problem=NO_TARGET)
     status = ClusterStatus(data_plans={f"shop/{name}": plan for name in NAMES})
