@@ -92,7 +92,7 @@ def read_pages(shop: Shop, expected: Expected) -> str:
 )
 def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident) -> None:
     shop = shops.get()
-    known, begun_at = len(shop.hook.messages), time.monotonic()
+    known, begun_at = len(shop.hook.messages), time.time()
     with contextlib.closing(incident(shop)) as story:
         expected = next(story)
         first = shop.node.wait(lambda: shop.hook.messages[known:], "a notification")[0]
@@ -109,9 +109,12 @@ def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident
     assert not expected.is_outage or OUTAGE_TIMES.search(messages[-1]["text"])
 
     def read_history() -> str:
-        return shop.node.zlayer("why", expected.target, "--since", f"{math.ceil(time.monotonic() - begun_at)}s").stdout
+        """The page shows only the longest outages, and those of earlier tests may be longer."""
+        words = ("why", expected.target, "--since", f"{math.ceil(time.time() - begun_at)}s")
+        own = [one for one in shop.node.json(*words)["outages"] if (one["until"] or math.inf) >= begun_at]
+        assert own or not expected.is_outage
+        return shop.node.zlayer(*words).stdout + "".join(f"{one['summary']}: {one['cause']}\n" for one in own)
 
-    print(read_history())
     shop.node.wait(lambda: re.search(expected.history, read_history()), f"the history to name {expected.history}")
     shops.restore(shop)
 

@@ -54,6 +54,9 @@ def find_failed_backups(status: ClusterStatus, _now: float) -> Iterator[Finding]
             services=tuple(sorted(name for name in failing if not name.startswith(CLUSTER_REPOSITORY))),
             since=min(plan.failed_since for plan in failing.values()) or None,
         )
+    added_at = min((target.added_at for target in status.targets.values()), default=0.0)
+    if any(plan.failures and plan.started_at < added_at for plan in status.data_plans.values()):
+        yield Undecided("no-target", TARGETS)  # its parts cause no message while their first backups run
     for finding in _find_failed_backups(status):
         yield _without_target(finding) if isinstance(finding, Problem) and finding.subject in failing else finding
 
