@@ -17,6 +17,7 @@ from zlayer.model.fencing_core import has_fence
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord, describe_mismatch
 from zlayer.model.records import Decision, Level
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord
 from zlayer.store import Found, Operation, Record, node_name, replica_views, revision_key, service_key
@@ -166,6 +167,9 @@ class StandbyRecords:
         """Return the running database. Raises ConflictError."""
         if status := self._find_ready(home):
             return status
+        scale = self._cache.find(self._tables.scale, *self._key).value
+        if scale is not None and scale.wanted == 0 and not waits_for_data(scale):  # nothing suggests a loss of data
+            raise ConflictError(f"{self._name} is stopped", fix=f"zlayer start {self._name}")
         volume = self._cache.find(self._tables.volumes, *self._volume).value
         taken_over_at = volume.replaced_at if volume is not None and volume.generation.reason == "takeover" else 0.0
         streamed_at = self._record.current_at if self._record.has_data else 0.0
