@@ -133,3 +133,37 @@ GO = {
     "main.go": 'package main\nimport "net/http"\n'
     'func main() { http.ListenAndServe(":9000", http.FileServer(http.Dir("pages"))) }\n',
 }
+FASTAPI = {
+    "pyproject.toml": '[project]\ndependencies = ["fastapi", "sqlalchemy", "psycopg", "alembic", "celery[redis]"]\n',
+    "uv.lock": "",
+    "alembic.ini": "",
+    "migrations/versions/first.py": "",
+    "Procfile": "worker: celery -A api.tasks worker\nbeat: celery -A api.tasks beat\n",
+    "src/api/__init__.py": "",
+    "src/api/main.py": 'from api import tasks\napp = FastAPI()\nos.environ["DATABASE_URL"], os.environ["REDIS_URL"]\n',
+}
+FLASK_SQLITE = {
+    "requirements.txt": "flask\nflask-sqlalchemy\n",
+    "app.py": "app = Flask(__name__)\napp.config['SQLALCHEMY_DATABASE_URI'] = 'sqlite:///notes.db'\n",
+    "models.py": "db = SQLAlchemy()\n",
+}
+NEXT_PRISMA = {
+    "package.json": package("next=15", "prisma=6", "next-auth=4", scripts={"build": "next build"}),
+    "pnpm-lock.yaml": "lockfileVersion: '9.0'\n",
+    "prisma/schema.prisma": 'datasource db {\n  provider = "postgresql"\n  url = env("DATABASE_URL")\n}\n',
+    "prisma/migrations/1/migration.sql": "",
+    "app/page.js": "process.env.NEXT_PUBLIC_THEME; process.env.STRIPE_KEY\n",
+    ".env": "NEXT_PUBLIC_THEME=dark\n",
+}
+# The written files of each are in tests/unit/cli/ship/snapshots
+SAMPLES = {
+    "hello": HELLO,
+    "express": EXPRESS,
+    "next": NEXT,
+    "next-prisma": NEXT_PRISMA,
+    "vite": VITE,
+    "django": DJANGO,
+    "fastapi": FASTAPI,
+    "flask-sqlite": FLASK_SQLITE,
+    "go": GO,
+}
