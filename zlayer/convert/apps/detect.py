@@ -1,81 +1,86 @@
 """The steps from the files of an app to all findings about it."""
 
+import importlib
 import re
 from collections.abc import Iterator
 
-from zlayer.convert.apps.data import ENGINES, find_data
-from zlayer.convert.apps.go import read_go
-from zlayer.convert.apps.node import read_node
+from msgspec.structs import replace
+
+from zlayer.convert.apps.data import Data, find_data
+from zlayer.convert.apps.existing_databases import check_databases
+from zlayer.convert.apps.findings import RELEASE, App, Runtime
+from zlayer.convert.apps.languages import BY_MARKER
 from zlayer.convert.apps.platforms import read_platforms
-from zlayer.convert.apps.project import RELEASE, App, Project
-from zlayer.convert.apps.python import read_python
-from zlayer.convert.apps.variables import Values, choose_stand_ins, choose_values, list_variables
+from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.stand_ins import choose_stand_ins
+from zlayer.convert.apps.storage import CONTENT_FILE, Storage, has_files
+from zlayer.convert.apps.values import Values, choose_values
+from zlayer.convert.apps.variables import list_variables
 from zlayer.errors import InvalidError
 
-_READERS = {"package.json": read_node, "go.mod": read_go}
 _EXAMPLES = r"^(\.?env[\w.]*[._-](example|sample|template|dist)|\.?(example|sample)\.env)$"
 
 
-def detect_app(project: Project, marker: str, values: Values) -> tuple[App, dict[str, str]]:
-    """Return the findings, and the secrets to store. `marker`: the file that shows the language. Raises ZlayerError."""
-    app = App()
-    read_platforms(project, app)
-    _READERS.get(marker, read_python)(project, app)
-    if not app.site and not app.processes.keys() - {RELEASE}:
-        other = ". For Node.js: zlayer ship package.json" * (
-            marker != "package.json" and "package.json" in project.names
-        )
-        if "index.html" in project.names:
-            other += ". For a static site, move its files to public/, and type: zlayer ship public"
-        raise InvalidError(
-            "the command that starts the app in production is unknown",
-            why="; ".join([f"found {app.title}", *app.warnings]),
-            fix=f"write `web: COMMAND` in a file called Procfile; the command must listen on $PORT{other}",
-        )
-    # Examples are often no valid files of variables
-    text = "\n".join(map(project.read, project.match(_EXAMPLES)))
-    examples = dict(re.findall(r"""(?m)^(?:export )?([A-Z][A-Z0-9_]{0,99}) *= *["']?([^"'\s]{0,300})""", text))
-    app.wanted |= examples.keys()
+def detect_app(project: Project, marker: str, values: Values) -> App:
+    """Return all findings. `marker`: the file that shows the language. Raises ZlayerError."""
+    runtime = read_runtime(project, marker)
+    if runtime.site is None and not runtime.processes.keys() - {RELEASE}:
+        raise _refuse_without_command(project, marker, runtime)
+    examples = read_examples(project)
+    reads = list_variables(project, runtime.packages, runtime.wanted | examples.keys())
+    reads = reads._replace(names=reads.names | values.local.keys())
     examples |= {name: value[:300] for name, value in values.local.items()}
-    names = list_variables(project, app) | values.local.keys()
-    if not app.site:
-        find_data(project, app, names, examples)
-    if taken := app.processes.keys() & {*app.databases, *["media"] * bool(app.media)}:
+    data = Data(runtime.storage, runtime.env)
+    if runtime.site is None:
+        data = find_data(project, runtime, reads.names, examples)
+    _check_names(runtime, data.storage)
+    variables = choose_values(project, runtime, data, reads, values)
+    kept = {name: one for name, one in data.storage.databases.items() if name not in variables.replaced_databases}
+    if runtime.site is None:
+        check_databases(project, runtime, variables, values.deployment)
+        variables = replace(variables, stand_ins=choose_stand_ins(runtime, variables, reads.wanted, examples))
+    warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, data.storage), *variables.warnings)
+    return App(runtime=runtime, storage=replace(data.storage, databases=kept), variables=variables, warnings=warnings)
+
+
+def read_runtime(project: Project, marker: str) -> Runtime:
+    """Return how the app is built and started, which may be without any process. Raises ZlayerError."""
+    language, declared = BY_MARKER[marker], read_platforms(project)
+    unread = project.load_code(language.code)
+    runtime: Runtime = importlib.import_module(language.reader).read(project, declared)
+    warnings = [*declared.warnings]
+    if unread:
+        warnings.append(f"the code is large: {unread} and deeper files were not searched for data it writes")
+    return replace(runtime, warnings=(*warnings, *runtime.warnings))
+
+
+def read_examples(project: Project) -> dict[str, str]:
+    """Return the variables of files such as .env.example, which are often no valid files of variables."""
+    text = "\n".join(map(project.read, project.match(_EXAMPLES)))
+    return dict(re.findall(r"""(?m)^(?:export )?([A-Z][A-Z0-9_]{0,99}) *= *["']?([^"'\s]{0,300})""", text))
+
+
+def _refuse_without_command(project: Project, marker: str, runtime: Runtime) -> InvalidError:
+    fix = "write `web: COMMAND` in a file called Procfile; the command must listen on $PORT"
+    if marker != "package.json" and "package.json" in project.names:
+        fix += ". For Node.js: zlayer ship package.json"
+    if "index.html" in project.names:
+        fix += ". For a static site, move its files to public/, and type: zlayer ship public"
+    why = "; ".join([f"found {runtime.title}", *runtime.warnings])
+    return InvalidError("the command that starts the app in production is unknown", why=why, fix=fix)
+
+
+def _check_names(runtime: Runtime, storage: Storage) -> None:
+    needed = {*storage.databases, "media"} if storage.media else storage.databases.keys()
+    if taken := runtime.processes.keys() & needed:
         raise InvalidError(
             f"the name {min(taken)} is needed for the app's data",
-            where=app.origins[min(taken)],
+            where=runtime.processes[min(taken)].origin,
             fix="rename or remove that process",
         )
-    secrets = choose_values(project, app, names, values)
-    if not app.site:
-        choose_stand_ins(app, examples)
-    return app, secrets
 
 
-def describe_app(app: App) -> Iterator[str]:
-    """Yield a line for each finding, with its source."""
-    yield f"found     {app.title}"
-    if app.site:
-        yield f"site      the files that the build writes to {app.site}/"
-    for name, command in app.processes.items():
-        schedule = f", at {app.schedules[name]}" if name in app.schedules else ""
-        yield f"{name:9} {command}{schedule} ({app.origins[name]})"
-    for engine, row in ENGINES.items():
-        if engine in app.databases.get(row.service, ()):
-            yield f"data      a new {row.title} {row.version} ({app.origins[engine]})"
-    for path in app.volumes:
-        is_public = app.media is not None and app.media[1] == path
-        yield f"data      a volume for {path} ({app.origins[path]}){', whose files are public' * is_public}"
-    if app.has_sqlite:
-        yield "data      SQLite starts empty: no local database is sent"
-    if app.guards_files:
-        yield "data      a later ship stops before it deletes data that the app writes outside of volumes"
-    elif not app.site:
-        yield "data      each ship deletes the files that the app writes outside of volumes"
-    if generated := [name for name, value in app.env.items() if value.startswith("$R:")]:
-        yield f"secrets   {', '.join(generated)} {'are' if generated[1:] else 'is'} generated"
-    if app.args:
-        yield f"public    {', '.join(app.args)}: the build fixes the values"
-    if app.unset:
-        yield f"not set   {', '.join(app.unset)}: zlayer.yaml shows how to set them"
-    yield from (f"warning: {text}" for text in dict.fromkeys(app.warnings))
+def _warn_of_filled_volumes(project: Project, storage: Storage) -> Iterator[str]:
+    for path in storage.volumes:
+        if has_files(project, path, CONTENT_FILE):
+            yield f"the volume for {path} starts with your files there; later ships do not update them"

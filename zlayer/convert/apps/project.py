@@ -1,4 +1,4 @@
-"""The files of an app, and what is known about the app so far."""
+"""The files of an app, and searches in its code."""
 
 import json
 import re
@@ -14,10 +14,6 @@ from zlayer.spec import Located, read_located
 
 T = TypeVar("T")
 
-WEB, RELEASE = "web", "release"
-OWN_URL, OWN_HOST = "${URL:web}", "${HOST:web}"
-DATA = "/data"  # the volume for SQLite
-COPY = "COPY --chown=1000:1000"
 MAX_FILE_CHARS = 1 << 20
 _MAX_CODE_CHARS = 8 << 20
 _MAX_LINE_CHARS = 500  # longer lines are generated, and would make searches slow
@@ -26,57 +22,6 @@ _NOT_CODE = re.compile(
     r"|^cypress\.|^public/|[._](test|spec|min)\."
 )
 _PLAIN = re.compile(r"[\w@./][\w@./+-]{0,200}")
-
-
-class App(msgspec.Struct):
-    """The findings. The dictionaries keep the order in which they are printed and written."""
-
-    title: str = ""  # such as "Django on Python 3.13 (.python-version)"
-    packages: set[str] = set()
-    base: str = ""  # the official image
-    lock: str = ""  # the file that pins the packages
-    stage: list[str] = []  # Dockerfile lines of an earlier stage
-    setup: list[str] = []  # Dockerfile lines that run as root
-    install: list[str] = []  # Dockerfile lines that run before the source is copied
-    build: list[str] = []  # shell commands that run after the source is copied
-    is_bundled: bool = False  # the build may compile variables into its output
-    port: int = 8000
-    has_web_framework: bool = False
-    site: str = ""  # the output folder of a static site
-    static: dict[str, object] = {}  # further fields of its `static`
-    processes: dict[str, str] = {}  # shell commands by service, and RELEASE
-    origins: dict[str, str] = {}  # the file or package behind each process, database and volume
-    schedules: dict[str, str] = {}
-    env: dict[str, str] = {}  # as in the deployment file
-    wanted: set[str] = set()  # variables that the project declares without a value
-    args: dict[str, str] = {}
-    build_secrets: dict[str, str] = {}
-    stand_ins: dict[str, str] = {}  # variables of the build
-    unset: list[str] = []
-    declined: set[str] = set()  # the unset variables that have a value in .env
-    databases: dict[str, dict[str, object]] = {}
-    volumes: list[str] = []  # absolute paths
-    links: dict[str, str] = {}  # SQLite files among the code, each with its target
-    has_sqlite: bool = False
-    media: tuple[str, str] | None = None  # URL path and folder of public uploads
-    settings: str = ""  # the text of Django's settings module
-    warnings: list[str] = []
-    guards_files: bool = False  # its services get `disposable`
-
-    @property
-    def may_be_worker(self) -> bool:
-        """Whether `web` is only the command that starts the app, and nothing shows that it serves requests."""
-        is_declared = self.origins.get(WEB, "").startswith(("Procfile", "render.yaml", "fly.toml"))
-        return WEB in self.processes and not (is_declared or self.has_web_framework)
-
-    def add_process(self, name: str, command: str, origin: str) -> None:
-        """Add a process, unless an earlier source has declared it."""
-        if command.strip() and name not in self.processes:
-            self.processes[name], self.origins[name] = command.strip(), origin
-
-    def drop_development_server(self) -> None:
-        """Forget the declared command of `web`."""
-        self.warnings.append(f"`{self.processes.pop(WEB)}` ({self.origins[WEB]}) is not used: it is for development")
 
 
 class Project:
@@ -88,6 +33,7 @@ class Project:
         self.names = dict.fromkeys(sorted(names, key=lambda name: (name.count("/"), name)))
         self.read_start, self.find_year = read, find_year
         self.code: dict[str, str] = {}
+        self.home = "/app"  # the app's folder in the image
 
     def select(self, *names: str) -> list[str]:
         """Return those of the files that exist."""
@@ -121,16 +67,17 @@ class Project:
         except (ValueError, RecursionError, msgspec.ValidationError) as exc:
             raise InvalidError(f"{name} cannot be read", why=str(exc)[:300], fix="correct the file") from exc
 
-    def load_code(self, pattern: str, app: App) -> None:
-        """Read the source files for `search`, without tests and lines of comments."""
-        chars = 0
+    def load_code(self, pattern: str) -> str:
+        """Read the source files for `search`, without tests and lines of comments. Return the first file that exceeds
+        the limit of their size, or nothing."""
+        chars, self.code = 0, {}
         for name in (name for name in self.match(pattern) if not _NOT_CODE.search(name)):
             if chars > _MAX_CODE_CHARS:
-                app.warnings.append(f"the code is large: {name} and deeper files were not searched for data it writes")
-                return
+                return name
             lines = (line for line in self.read_start(name).split("\n") if 0 < len(line.rstrip()) < _MAX_LINE_CHARS)
             self.code[name] = "\n".join(line for line in lines if not line.lstrip().startswith(("#", "//", "* ")))
             chars += len(self.code[name])
+        return ""
 
     def search(self, pattern: str, files: str = "") -> Iterator[tuple[str, re.Match[str]]]:
         """Yield each match in the code with its file. `files`: an expression for their paths."""

@@ -17,10 +17,13 @@ from zlayer.cli.ship.new_project import describe_endpoint
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.responses import decode_response
 from zlayer.convert import deployment_name
-from zlayer.convert.apps.detect import describe_app, detect_app
-from zlayer.convert.apps.project import OWN_HOST, OWN_URL, App
-from zlayer.convert.apps.variables import PUBLIC, Values
-from zlayer.convert.apps.writing import DOCKERFILE, write_deployment, write_dockerfile
+from zlayer.convert.apps.deployment_text import write_deployment
+from zlayer.convert.apps.detect import detect_app
+from zlayer.convert.apps.dockerfile_text import DOCKERFILE, write_dockerfile
+from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, App
+from zlayer.convert.apps.report import describe_app
+from zlayer.convert.apps.values import Values
+from zlayer.convert.apps.variables import PUBLIC
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.api import DeploymentProgress, NodeView
 from zlayer.model.edge.address_hosts import url_host
@@ -48,15 +51,20 @@ def read_new_app(reading: Reading) -> Source:
         question = "Let the new app, its workers and its migrations change that database?"
         return dialog.can_ask and dialog.agrees(f"{', '.join(names)} in {files} names an existing database. {question}")
 
-    app, secrets = detect_app(
+    app = detect_app(
         folder.project, reading.file.name, Values(name, local, deployed.view.secrets, may_copy, may_connect)
     )
-    app.port = reading.find_port([app.port])
-    app.guards_files = not app.site and (client is None or may_guard_files(deployed))
+    guards_files = app.runtime.site is None and (client is None or may_guard_files(deployed))
+    app = replace(
+        app, runtime=replace(app.runtime, port=reading.find_port([app.runtime.port])), guards_files=guards_files
+    )
     endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
     remarks += add_address_site(client, endpoints) if client is not None else ()
     address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
-    if "host" not in endpoints[-1] and {OWN_URL, OWN_HOST} & {*app.env.values(), *app.args.values()}:
+    if "host" not in endpoints[-1] and {OWN_URL, OWN_HOST} & {
+        *app.variables.env.values(),
+        *app.variables.args.values(),
+    }:
         if not address:
             raise InvalidError("the app needs its own address, and the server's is unknown", fix=_ADD_HOST)
         endpoints[0]["host"] = address
@@ -65,7 +73,7 @@ def read_new_app(reading: Reading) -> Source:
     if folder.path / DOCKERFILE not in written:
         remarks += (f"kept      {DOCKERFILE}: delete it to have it written again",)
     source = Source(path, text, reading.file, remarks, deployed=deployed, files=written, is_guessed=True)
-    return add_secrets(replace(source, may_be_worker=app.may_be_worker), secrets)
+    return add_secrets(replace(source, may_be_worker=app.may_be_worker), app.variables.secrets)
 
 
 def may_guard_files(deployed: Deployed) -> bool:
@@ -79,8 +87,8 @@ def make_missing_files(folder: AppFolder, app: App) -> dict[Path, str]:
     inputs = " ".join(f"{key}={value}" for key, value in folder.describe_inputs().items())
     texts = {
         DOCKERFILE: write_dockerfile(app, f"{FIRST_WORDS}{__version__} for {inputs}"),
-        IGNORE_FILE: folder.write_ignore_file(app.build_secrets.values()),
-        SETTINGS_FILE: app.settings,
+        IGNORE_FILE: folder.write_ignore_file(app.runtime.recipe.secrets.values()),
+        SETTINGS_FILE: app.runtime.settings,
     }
     return {folder.path / name: text for name, text in texts.items() if text and not (folder.path / name).exists()}
 

@@ -10,10 +10,10 @@ from zlayer.base.files import decode_text
 from zlayer.cli.ship.ignore_core import IgnoreRules
 from zlayer.cli.ship.private_files import KEY_CONTENT, KEY_FIELD, SQLITE_CONTENT
 from zlayer.cli.ship.repository import ask_git, find_root, list_ignored
+from zlayer.convert.apps.dockerfile_text import DOCKERFILE
 from zlayer.convert.apps.dotenv import read_dotenv
 from zlayer.convert.apps.project import MAX_FILE_CHARS, Project
 from zlayer.convert.apps.variables import NAME
-from zlayer.convert.apps.writing import DOCKERFILE
 from zlayer.errors import InvalidError
 
 IGNORE_FILE, SETTINGS_FILE = f"{DOCKERFILE}.dockerignore", "zlayer_settings.py"

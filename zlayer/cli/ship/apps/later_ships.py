@@ -16,9 +16,10 @@ from zlayer.cli.ship.kinds import deployment
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.apps.detect import detect_app
+from zlayer.convert.apps.dockerfile_text import DOCKERFILE
 from zlayer.convert.apps.project import find
-from zlayer.convert.apps.variables import OWN_ADDRESS, Values, is_remote_database, name_secret
-from zlayer.convert.apps.writing import DOCKERFILE
+from zlayer.convert.apps.values import Values
+from zlayer.convert.apps.variables import OWN_ADDRESS, is_remote_database, name_secret
 from zlayer.errors import InvalidError, SpecError
 from zlayer.model.deployment import Deployment
 from zlayer.spec.flow import to_flow_style
@@ -41,7 +42,9 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
         local, env_files = folder.read_variables(reading.environment)
     except (SpecError, InvalidError) as exc:  # the deploy does not depend on that file
         local, env_files, remarks = {}, "", [f"warning: new variables were not searched: {exc}"]
-    needed = [DOCKERFILE, IGNORE_FILE, *[SETTINGS_FILE] * (b"=zlayer_settings" in (dockerfile or b""))]
+    needed = [DOCKERFILE, IGNORE_FILE]
+    if b"=zlayer_settings" in (dockerfile or b""):
+        needed.append(SETTINGS_FILE)
     files = {} if all((folder.path / name).exists() for name in needed) else _rewrite(folder, spec, local, markers)
     text, ignored = (files.get(folder.path / name) or folder.project.read(name) for name in needed[:2])
     remarks += [f"writing   {path.name} again" for path in files]
@@ -62,7 +65,8 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     remote = [name for name in names if is_remote_database(name, local[name])]
     names = [name for name in names if reading.dialog.can_ask or name not in remote]
     question = f"Store {', '.join(names)} from {env_files} on the server?"
-    question = f"{', '.join(remote)} names an existing database. " * bool(remote) + question
+    if remote:
+        question = f"{', '.join(remote)} names an existing database. {question}"
     secrets = {lacking[name]: local[name] for name in names} if names and reading.dialog.agrees(question) else {}
     return add_secrets(replace(source, deployed=deployed), secrets)
 
@@ -82,15 +86,16 @@ def _rewrite(folder: AppFolder, spec: Deployment, local: Mapping[str, str], mark
         args = {name: value for own in _list_own(spec).values() for name, value in own.items()}
         variables = _list_variables(spec)
         stored = [name_secret(spec.name, name) for name, value in variables.items() if "S:" in value]
-        app, _ = detect_app(folder.project, marker, Values(spec.name, local, stored, lambda _: False, lambda _: False))
-        app.args, app.unset = args, [name for name in app.unset if name not in args]
+        app = detect_app(folder.project, marker, Values(spec.name, local, stored, lambda _: False, lambda _: False))
         plain = {
             name: one
             for name, one in variables.items()
             if re.fullmatch(r"\w+=[\w.-]+", f"{name}={one}") and name != "PORT"
         }
-        app.stand_ins = {name: value for name, value in (plain | app.stand_ins).items() if name not in args}
-        return make_missing_files(folder, app)
+        stand_ins = {name: value for name, value in {**plain, **app.variables.stand_ins}.items() if name not in args}
+        unset = tuple(name for name in app.variables.unset if name not in args)
+        chosen = replace(app.variables, args=args, unset=unset, stand_ins=stand_ins)
+        return make_missing_files(folder, replace(app, variables=chosen))
     return {}
 
 

@@ -8,12 +8,14 @@ from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.kinds.kind import Reading
-from zlayer.convert.apps.data import ENGINES
+from zlayer.convert.apps.deployment_text import NO_VALUE
 from zlayer.convert.apps.detect import detect_app
+from zlayer.convert.apps.dockerfile_text import DOCKERFILE
 from zlayer.convert.apps.dotenv import why_not_copied
-from zlayer.convert.apps.project import App
-from zlayer.convert.apps.variables import NEVER_COPIED, PUBLIC, Values, is_remote_database
-from zlayer.convert.apps.writing import DOCKERFILE, NO_VALUE
+from zlayer.convert.apps.findings import App
+from zlayer.convert.apps.storage import ENGINES
+from zlayer.convert.apps.values import Values
+from zlayer.convert.apps.variables import NEVER_COPIED, PUBLIC, is_remote_database
 from zlayer.errors import InvalidError
 from zlayer.model.editions import INTRODUCED_IN
 from zlayer.model.security.variables import VariableOwner, VariablesRequest
@@ -72,7 +74,7 @@ class NewNeeds:
         values = Values(self._spec.name, self._local, (), lambda _: False, lambda _: False)
         for marker in self._folder.project.select(*markers)[:1]:
             try:
-                return detect_app(self._folder.project, marker, values)[0]
+                return detect_app(self._folder.project, marker, values)
             except InvalidError:  # a first ship would stop here, but this project has its files
                 return None
         return None
@@ -81,18 +83,18 @@ class NewNeeds:
         app = self._detect(markers)
         for engine, row in ENGINES.items() if app is not None else ():
             reference = f"${{URL:{row.service}"
-            if app is None or engine not in app.databases.get(row.service, ()):
+            if app is None or (database := app.storage.find_database(engine)) is None:
                 continue
-            variables = {name: value for name, value in app.env.items() if value.startswith(reference)}
+            variables = {name: value for name, value in app.variables.env.items() if value.startswith(reference)}
             is_elsewhere = any(is_remote_database(name, self._local.get(name, "")) for name in variables)
             if not variables or is_elsewhere or not self._known.isdisjoint(variables):
                 continue
             service, exists = self._choose_service(engine)
             self._known |= variables.keys()
             first = next(iter(variables))
-            yield f"new       the app reads {first} for {row.title} ({app.origins[engine]}). Add it in {FILE}:"
+            yield f"new       the app reads {first} for {row.title} ({database.origin}). Add it in {FILE}:"
             if not exists:
-                yield f"            below services:  {service}: {to_flow_style(app.databases[row.service])}"
+                yield f"            below services:  {service}: {to_flow_style(database.describe_service())}"
             for name, value in variables.items():
                 yield f"            below env:  {name}: {value.replace(reference, f'${{URL:{service}')}"
             yield f"          To leave it so, name {first} in a comment there."

@@ -10,18 +10,10 @@ from zlayer.cli.ship.kinds import site
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.private_files import KEY, SERVER, describe_others, find_private_files, list_visible_files
 from zlayer.cli.spec.files import read_if_exists
+from zlayer.convert.apps.languages import BUILT_MARKERS, BY_MARKER
 from zlayer.errors import InvalidError, NotFoundError
 
-# Languages without rules, each with the way to a Dockerfile
-_OTHERS = {
-    "Gemfile": ("Ruby", "for Rails: bundle add dockerfile-rails && bin/rails generate dockerfile"),
-    "composer.json": ("PHP", "for Laravel: composer require --dev fly-apps/dockerfile-laravel, which generates one"),
-    "mix.exs": ("Elixir", "for Phoenix: mix phx.gen.release --docker"),
-    "Cargo.toml": ("Rust", "`docker init` generates one"),
-    **dict.fromkeys(("pom.xml", "build.gradle", "build.gradle.kts"), ("Java", "see https://docs.docker.com/guides/")),
-}
-# Apps in all languages may have a package.json for their styles and scripts
-MARKERS = (*_OTHERS, "go.mod", "requirements.txt", "pyproject.toml", "Pipfile", "package.json")
+MARKERS = tuple(BY_MARKER)
 
 
 def find_file(folder: Path, names: Collection[str]) -> str | None:
@@ -59,11 +51,10 @@ def _check_site(folder: Path, page: str, marker: str | None) -> None:
 def read(reading: Reading) -> Source | None:
     """See `Kind`. The rules are slow to import, and few projects need them."""
     file = reading.file
-    if file.name in _OTHERS:
-        language, how = _OTHERS[file.name]
-        why = f"an app in {language} ({file.name}) needs a Dockerfile; only Node.js, Python and Go need none"
+    if (language := BY_MARKER.get(file.name)) is not None and not language.reader:
+        why = f"an app in {language.title} ({file.name}) needs a Dockerfile; only Node.js, Python and Go need none"
         built = f". For the static site: zlayer ship {output}" if (output := site.find_output(file.parent)) else ""
-        raise NotFoundError("there is nothing to ship", why=why, fix=f"add a Dockerfile; {how}{built}")
+        raise NotFoundError("there is nothing to ship", why=why, fix=f"add a Dockerfile; {language.dockerfile}{built}")
     if file.name in MARKERS:
         from zlayer.cli.ship.apps.first_ship import read_new_app
 
@@ -72,5 +63,5 @@ def read(reading: Reading) -> Source | None:
     if file.name == FILE and "zlayer.Dockerfile" in reading.text and not re.search(r"(?m)^compose:", reading.text):
         from zlayer.cli.ship.apps.later_ships import read_written_app
 
-        return read_written_app(reading, MARKERS[len(_OTHERS) :])
+        return read_written_app(reading, BUILT_MARKERS)
     return None

@@ -1,0 +1,1 @@
+"""Apps for Node.js. `reader.py` combines the other modules."""

@@ -1,0 +1,1 @@
+"""Apps for Python. `reader.py` combines the other modules."""
