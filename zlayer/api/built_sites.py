@@ -31,7 +31,7 @@ async def check_new_sites(deps: ServerDeps, spec: Deployment, read_file: Callabl
         if not is_new or service.static is None or service.static.path is None or service.volumes:
             continue
         build, image = (await asyncio.to_thread(read_file)).services[name].image.build, service.image
-        if build is None or build.file != WRITTEN_DOCKERFILE:
+        if build is None or (build.file or "").rpartition("/")[2] != WRITTEN_DOCKERFILE:
             continue
         with contextlib.suppress(ImageError, OSError, TimeoutError):  # its replica reports an unreadable image
             async with asyncio.timeout(UNPACK_S):

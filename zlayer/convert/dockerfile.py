@@ -1,6 +1,7 @@
 """Reads Dockerfiles: the stages of an image, the files that they copy, and the ports that they expose
 (https://docs.docker.com/reference/dockerfile/)."""
 
+import posixpath
 import re
 import shlex
 from collections.abc import Iterator, Mapping
@@ -21,6 +22,10 @@ class Stage(msgspec.Struct):
     copies: list[tuple[str, str]]  # (source in the build context, target in the image)
     ports: list[int]  # TCP ports
     volumes: list[str] = []
+    # The last instruction of each kind, or nothing
+    workdir: str = ""
+    user: str = ""
+    entrypoint: str = ""  # as written
 
 
 def read_stages(text: str, args: Mapping[str, str] | None = None, target: str = "") -> list[Stage]:
@@ -44,6 +49,12 @@ def read_stages(text: str, args: Mapping[str, str] | None = None, target: str = 
             stages[last].copies += [(source, words[-1]) for source in words[:-1]]
         elif word == "VOLUME" and stages:
             stages[last].volumes += _words(_filled(rest, values))
+        elif word == "WORKDIR" and stages:
+            stages[last].workdir = posixpath.join(stages[last].workdir, _filled(rest, values).strip("\"'"))
+        elif word == "USER" and stages:
+            stages[last].user = _filled(rest, values)
+        elif word == "ENTRYPOINT" and stages:
+            stages[last].entrypoint = rest
         elif word == "EXPOSE" and stages:
             stages[last].ports += _ports(_filled(rest, values))
     wanted = target.lower() or last

@@ -56,6 +56,7 @@ class Layer:
     files: str = ""  # a folder in files/, which is copied to /
     before: str = ""  # shell commands, before Debian's packages are installed
     script: str = ""  # shell commands, run last
+    release: ClassVar[str] = DEBIAN_RELEASE  # of a new Debian
     has_headers: ClassVar[bool] = False  # keep the C headers of conda-forge's packages
 
     @property
@@ -171,7 +172,7 @@ class _Build:
             f"--include={','.join(self.layer.debian)}",
             *(f"--dpkgopt={option}" for option in DPKG_OPTIONS),
             f"--customize-hook=printf '#!/bin/sh\\nexit 101\\n' >{policy}.kept; chmod 755 {policy}.kept",
-            DEBIAN_RELEASE,
+            self.layer.release,
             self.upper,
             *_debian_mirror(),
         )

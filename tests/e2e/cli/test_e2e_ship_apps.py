@@ -11,7 +11,24 @@ import pytest
 from rig.cli.app_server import ADDRESS, AppServer, app_server
 from rig.cli.builder_node import set_memory
 from rig.cli.git import clone, commit_all
-from rig.cli.source_apps import CANARY, DJANGO, EXPRESS, GO, HELLO, PRIVATE, VERSION, VITE, edit, package, write_app
+from rig.cli.source_apps import (
+    API,
+    BOT,
+    CANARY,
+    DJANGO,
+    DRIZZLE,
+    EXPRESS,
+    GO,
+    HELLO,
+    PRIVATE,
+    SITE,
+    VERSION,
+    VITE,
+    edit,
+    package,
+    under,
+    write_app,
+)
 from rig.instance import ROOT
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1500)]
@@ -79,6 +96,22 @@ def test_django_keeps_sqlite_and_uploads_when_it_gets_a_domain(server: AppServer
     assert pages == ["version-two", "cat.txt", "meow"]
     assert_no_private_file(server)
     server.type(folder, "down", "gallery")
+
+
+def test_a_project_gets_its_pages_api_tables_and_bot_and_no_ship_drops_a_column(
+    server: AppServer, tmp_path: Path
+) -> None:
+    pages = {"frontend/index.html": '<script>fetch("/api/tasks")</script>'}
+    folder = write_app(tmp_path / "tasks", pages | under("backend", DRIZZLE) | under("bot", BOT))
+    url, row = "https://tasks.example.com", [{"title": "tea", "note": "green"}]
+    server.type(folder, "ship", "--host", "tasks.example.com")
+    assert json.loads(server.curl(url + re.findall(r'fetch\("(.*?)"', server.curl(url))[0], "-XPOST")) == row
+    assert VERSION in server.type(folder, "logs", "tasks/worker")
+
+    edit(folder / "backend/schema.js", ", note: text()", "")
+    assert "A change that drops data needs a migration" in server.type(folder, "ship", "--yes", code=1)
+    assert json.loads(server.curl(f"{url}/api/tasks")) == row
+    server.type(folder, "down", "tasks")
 
 
 def read_script(server: AppServer, host: str) -> str:
@@ -149,6 +182,29 @@ def test_staging_and_previews_have_their_own_build_arguments(server: AppServer, 
 
 
 @pytest.mark.long
+def test_a_preview_of_a_front_end_calls_the_preview_of_its_api(server: AppServer, tmp_path: Path) -> None:
+    folder = write_app(tmp_path / "fleet", SITE | under("backend", API))
+    server.type(folder, "ship", "--host", "fleet.example.com")
+    add_environments(folder)
+    edit(folder / "backend/main.py", VERSION, "version-two")
+    server.type(folder, "ship", "--preview", "cart")
+    for host, version in (("fleet.example.com", VERSION), ("cart.fleet.example.net", "version-two")):
+        script = read_script(server, host)
+        assert ("/api/trucks" in script, "localhost" in script) == (True, False)
+        assert json.loads(server.curl(f"https://{host}/api/trucks")) == version
+
+
+@pytest.mark.long
+def test_a_package_without_a_wheel_is_compiled_and_the_image_has_no_compiler(server: AppServer, tmp_path: Path) -> None:
+    server.add_images("python:3.13-slim", has_compilers=True)
+    files = {"requirements.txt": "fastapi\npsycopg2\n", "main.py": f"import psycopg2\n{API['main.py']}"}
+    folder = write_app(tmp_path / "native", files)
+    server.type(folder, "ship", "--host", "native.example.com")
+    assert json.loads(server.curl("https://native.example.com/api/trucks")) == VERSION
+    server.type(folder, "exec", "native/web", "--", "sh", "-c", "! command -v gcc")
+
+
+@pytest.mark.long
 def test_the_guide_for_moving_bills_no_order_before_its_last_step(server: AppServer, tmp_path: Path) -> None:
     cron = "services: [{type: cron, name: invoices, schedule: '* * * * *', startCommand: timeout 2 node worker.js}]"
     folder, url = write_app(tmp_path / "moved", EXPRESS | {"render.yaml": cron}), "https://moved.example.com"
@@ -181,7 +237,8 @@ def test_the_guide_for_moving_bills_no_order_before_its_last_step(server: AppSer
 def test_other_tools_build(server: AppServer, tmp_path: Path, tool: str) -> None:
     scripts, name = {"start": "node server.js", "postinstall": "node -c server.js"}, re.sub(r"\W", "-", tool)
     files = HELLO | {"package.json": package("express=5", scripts=scripts, packageManager=tool)}
-    server.add_images(*["golang:1.25", "debian:13-slim"] * (tool == "go"))
+    if tool == "go":
+        server.add_images("golang:1.25", "debian:13-slim")
     server.type(write_app(tmp_path / name, GO if tool == "go" else files), "ship", "--host", f"{name}.example.com")
     assert server.curl(f"https://{name}.example.com") == VERSION
 

@@ -26,10 +26,10 @@ class AppServer:
     def __init__(self, node: Instance, docker: DockerEngine) -> None:
         self.node, self.docker = node, docker
 
-    def add_images(self, *names: str) -> None:
+    def add_images(self, *names: str, has_compilers: bool = False) -> None:
         """Make stand-ins for these official images available."""
         for name in names:
-            write_base(self.node.base / "hub", name)
+            write_base(self.node.base / "hub", name, has_compilers=has_compilers)
 
     def type(self, folder: Path, *words: str, code: int | None = 0, piped: str | None = None) -> str:
         """Run `zlayer` in the folder, and return all its output. `code` None: it may succeed or fail."""

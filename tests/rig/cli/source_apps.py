@@ -28,6 +28,11 @@ def write_app(folder: Path, files: Mapping[str, str]) -> Path:
     return folder
 
 
+def under(folder: str, files: Mapping[str, str]) -> dict[str, str]:
+    """Return the files of an app in a folder of a project; an empty one is the project's own."""
+    return {f"{folder}/{name}".lstrip("/"): text for name, text in files.items()}
+
+
 def edit(file: Path, old: str, new: str) -> None:
     """Replace a text that the file must have."""
     assert old in file.read_text(), file.read_text()
@@ -155,6 +160,65 @@ NEXT_PRISMA = {
     "app/page.js": "process.env.NEXT_PUBLIC_THEME; process.env.STRIPE_KEY\n",
     ".env": "NEXT_PUBLIC_THEME=dark\n",
 }
+SITE = {
+    ".nvmrc": "22\n",
+    "package.json": package("vite=7", scripts={"build": "vite build"}),
+    "index.html": '<script type="module" src="/src/main.js"></script>\n',
+    "src/main.js": 'fetch(`${import.meta.env.VITE_API_URL || "http://localhost:8000/api"}/trucks`);\n',
+}
+API = {
+    "requirements.txt": "fastapi\n",
+    "main.py": f'from fastapi import FastAPI\n\napp = FastAPI()\napp.get("/api/trucks")(lambda: "{VERSION}")\n',
+}
+# It polls a port of its own container, where nothing listens
+BOT = {
+    ".nvmrc": "22\n",
+    "package.json": package("grammy=1"),
+    "bot.js": f"""\
+const bot = new (require("grammy").Bot)("1:a", {{client: {{apiRoot: "http://127.0.0.1:9"}}}});
+bot.start();
+console.log("{VERSION}");
+process.on("SIGTERM", () => process.exit());
+""",
+}
+DRIZZLE = {
+    ".nvmrc": "22\n",
+    "package.json": package(
+        "drizzle-orm=0.44", "drizzle-kit=0.31", "pg=8", scripts={"start": "node server.js"}, type="module"
+    ),
+    "drizzle.config.js": """\
+export default {dialect: "postgresql", schema: "./schema.js", dbCredentials: {url: process.env.DATABASE_URL}};
+""",
+    "schema.js": """\
+import {pgTable, text} from "drizzle-orm/pg-core";
+export const tasks = pgTable("tasks", {title: text(), note: text()});
+""",
+    "server.js": """\
+import {createServer} from "node:http";
+import pg from "pg";
+
+const pool = new pg.Pool({connectionString: process.env.DATABASE_URL});
+createServer(async (request, response) => {
+  if (request.method === "POST") await pool.query("insert into tasks values ('tea', 'green')");
+  response.end(request.url === "/api/tasks" ? JSON.stringify((await pool.query("select * from tasks")).rows) : "");
+}).listen(process.env.PORT);
+process.on("SIGTERM", () => process.exit());
+""",
+}
+RAILS = {
+    "Dockerfile": 'FROM ruby:3.4\nWORKDIR /rails\nCOPY . .\nUSER 1000:1000\nEXPOSE 80\nCMD ["bin/rails", "server"]\n',
+    "Gemfile": "",
+    "Gemfile.lock": "GEM\n  specs:\n    pg (1.5.9)\n    railties (8.0.2)\n    sidekiq (8.0.4)\n",
+    "config/storage.yml": "local:\n  service: Disk\n",
+    "storage/.keep": "",
+}
+LARAVEL = {
+    "Dockerfile": "FROM php:8.4-apache\nCOPY . /var/www/html\nEXPOSE 80\n",
+    "composer.json": '{"require": {"laravel/framework": "^12.0"}}',
+    ".env.example": "APP_KEY=\nDB_CONNECTION=pgsql\n",
+    "app/Jobs/Bill.php": "<?php\nclass Bill implements ShouldQueue {}\n",
+    "routes/console.php": "<?php\nSchedule::command('inspire')->hourly();\n",
+}
 # The written files of each are in tests/unit/cli/ship/snapshots
 SAMPLES = {
     "hello": HELLO,
@@ -166,4 +230,7 @@ SAMPLES = {
     "fastapi": FASTAPI,
     "flask-sqlite": FLASK_SQLITE,
     "go": GO,
+    "two-apps": under("frontend", SITE) | under("backend", API),
+    "bot": BOT,
+    "drizzle": DRIZZLE,
 }

@@ -19,6 +19,14 @@ INSPECT_BUILDER = ("docker", "buildx", "inspect")
 INSPECT_CONTEXT = ("docker", "context", "inspect", "--format", "{{.Endpoints.docker.Host}}")  # also shows DOCKER_HOST
 
 _PLAIN = ",compression=uncompressed"
+# The host in the stand-in for a database's URL (convert/apps/stand_ins.py), in an error of Prisma or of a resolver
+_REACHES_STAND_IN = re.compile(rb"(ENOTFOUND|EAI_AGAIN|server at|host name|resolve host)\W+unset-during-build\.invalid")
+_RENDERED_LATER = {  # by a framework's output
+    rb"Next\.js|prerendering page": "write `export const dynamic = 'force-dynamic'` in the pages that query it, or in "
+    "their layout; with the Pages Router, use getServerSideProps in place of getStaticProps",
+    rb"astro|svelte": "write `export const prerender = false` in the pages that query it",
+    rb"[Nn]itro|[Nn]uxt": "remove the pages that query it from `prerender` in nuxt.config",
+}
 _DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
 # Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
 _SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
@@ -119,6 +127,9 @@ def advise_on_machine(builder_output: bytes | None, output: bytes, platforms: tu
     if is_legacy and (is_foreign or _NEEDS_BUILDKIT.search(output)):
         how = "brew install docker-buildx, and follow its note" if is_mac else "the package docker-buildx(-plugin)"
         return f"install buildx, without which docker uses its legacy builder: {how}"
+    if b"qemu: uncaught target signal" in output:
+        rosetta = "turn on Rosetta in the builder's virtual machine, or " if is_mac else ""
+        return f"a program crashed in the emulation of {platforms[0]}: {rosetta}build on a node: --builder"
     if not is_foreign:
         return ""
     if is_mac:
@@ -126,6 +137,14 @@ def advise_on_machine(builder_output: bytes | None, output: bytes, platforms: tu
             f"turn on the emulation of {platforms[0]} in the builder's virtual machine, or build on a node: --builder"
         )
     return f"install qemu-user-static, which runs programs for {platforms[0]} on {platforms[1]}"
+
+
+def advise_on_database(output: bytes) -> str:
+    """Return the advice for a build that failed because it tried to reach the database; empty for any other failure."""
+    if not _REACHES_STAND_IN.search(output):
+        return ""
+    remedies = (remedy for mark, remedy in _RENDERED_LATER.items() if re.search(mark, output))
+    return f"a build cannot reach the database: {next(remedies, 'query it only while the app runs')}"
 
 
 def advise_on_snap(program: str, context: Path, home: Path) -> str:

@@ -27,6 +27,7 @@ from zlayer.cli.ship.build_core import (
     LAYOUT,
     PROGRAMS,
     BuildOrder,
+    advise_on_database,
     advise_on_machine,
     advise_on_snap,
     advise_on_syntax,
@@ -174,6 +175,7 @@ class ProgramBuilder:
             platforms, is_mac = (platform, str(this_platform())), sys.platform == "darwin"
             fix = advise_on_machine(self._docker_builder, finished.output, platforms, is_mac=is_mac)
             fix = fix or advise_on_syntax(self.name, self._version_output, finished.output)
+            fix = fix or advise_on_database(finished.output)
             if self.scratch is not None:
                 fix = fix or advise_on_snap(self.name, order.context, Path.home().resolve())
             raise _failure(self.name, order, finished, fix)

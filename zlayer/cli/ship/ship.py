@@ -314,16 +314,25 @@ def _written_files(source: Source) -> Iterator[None]:
         except BuildFailedError:
             if source.is_guessed and source.files:
                 undo.pop_all()
-                click.echo(f"wrote {', '.join(path.name for path in source.files)}, which you can edit", err=True)
+                click.echo(
+                    f"wrote {', '.join(_show_written(source, path) for path in source.files)}, which you can edit",
+                    err=True,
+                )
             raise
         undo.pop_all()
+
+
+def _show_written(source: Source, path: Path) -> str:
+    return str(path.relative_to(source.folder)) if path.is_relative_to(source.folder) else path.name
 
 
 def _describe_written(source: Source, made_from: Path) -> str:
     """The next command needs the folder if the files are beside a `made_from` in another one."""
     folder = source.folder.resolve()
     is_beside = folder == made_from.resolve().parent
-    names = ", ".join(path.name if is_beside or path.is_absolute() else str(path) for path in source.files)
+    names = ", ".join(
+        _show_written(source, path) if is_beside or path.is_absolute() else str(path) for path in source.files
+    )
     place = f" {shlex.quote(str(made_from.parent))}" * (is_beside and folder != Path.cwd())
     return f"wrote {names}: keep {'it' if len(source.files) == 1 else 'them'} in git. Next time: zlayer ship{place}"
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from zlayer.convert.apps.data_files import find_sqlite, find_uploads
 from zlayer.convert.apps.findings import Runtime
 from zlayer.convert.apps.project import Project
-from zlayer.convert.apps.storage import ENGINES, Storage, find_driver, refer_to_database
+from zlayer.convert.apps.storage import ENGINES, Storage, find_driver, find_hosted_driver, refer_to_database
 
 # The part of a database's URL, by the end of a variable's name
 _PARTS = {
@@ -23,7 +23,12 @@ _PARTS = {
 # SQLAlchemy takes its driver from the scheme; the first installed one counts
 _SCHEMES = {
     "postgres": {"psycopg2": "", "psycopg2-binary": "", "psycopg": "+psycopg", "asyncpg": "+asyncpg"},
-    "mysql": {"mysqlclient": "", "pymysql": "+pymysql", "aiomysql": "+aiomysql"},
+    "mysql": {
+        "mysqlclient": "",
+        "pymysql": "+pymysql",
+        "aiomysql": "+aiomysql",
+        "mysql-connector-python": "+mysqlconnector",
+    },
 }
 _DEMANDS_TLS = r"""sslmode\W+require|ssl_require *= *True|rejectUnauthorized|ssl: *["']require"""
 
@@ -39,6 +44,8 @@ class Data(NamedTuple):
 def find_data(project: Project, runtime: Runtime, names: Collection[str], examples: Mapping[str, str]) -> Data:
     """Return the app's data. `names`: the variables that it reads; `examples`: values on a laptop."""
     storage, env, warnings = _find_servers(project, runtime, names)
+    if runtime.own_image is not None:  # the paths in its image are unknown; the running app shows them
+        return Data(storage, env, warnings)
     if re.search("sqlite|libsql", " ".join(runtime.packages)) or project.locate("sqlite"):
         values = {name: examples.get(name, "") for name in sorted(names)}
         storage, env = find_sqlite(project, runtime, storage, env, values)
@@ -50,9 +57,9 @@ def find_data(project: Project, runtime: Runtime, names: Collection[str], exampl
 def _find_servers(project: Project, runtime: Runtime, names: Collection[str]) -> Data:
     storage, env, warnings = runtime.storage, dict(runtime.env), []
     for engine, row in ENGINES.items():
-        driver = find_driver(runtime.packages, engine)
+        driver = find_driver(project, runtime.packages, engine)
         is_decided_by_django = runtime.settings and row.service == "db" and "db" not in storage.databases
-        if not driver or is_decided_by_django:
+        if not driver or is_decided_by_django or (engine == "postgres" and find_hosted_driver(project)):
             continue
         matches = (re.fullmatch(rf"(?:{row.prefix})_?({'|'.join(_PARTS)})", name) for name in sorted(names))
         parts = {match[0]: _PARTS[match[1]] for match in matches if match}

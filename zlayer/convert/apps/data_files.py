@@ -36,6 +36,8 @@ def find_sqlite(
         value = env.get(name, example)
         if not value and name == "DATABASE_URL" and {"prisma:sqlite", "@libsql/client"} & runtime.packages:
             value = "file:app.db"
+        if value.startswith("django.db.backends.") and not project.is_established:
+            continue  # a module, whose name looks like that of a file
         if match := re.fullmatch(_SQLITE_FILE, value):
             storage = replace(storage, has_sqlite=True)
             if name not in env or not storage.keeps(posixpath.join(project.home, match[1])):

@@ -5,29 +5,39 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from zlayer.config import SpecLimits
 from zlayer.convert.apps.dockerfile_text import DOCKERFILE, split_command
-from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, RELEASE, WEB, App, list_services
+from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, RELEASE, WEB
+from zlayer.convert.apps.plan import Plan, PlannedApp
+from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.storage import Database
 from zlayer.convert.apps.variables import is_public
 from zlayer.convert.service_draft import service_name
 from zlayer.spec.flow import quote_text, to_flow_style
 
 NO_VALUE = "  # not in .env"
+RECREATE = "update: {strategy: recreate}"
 _SCHEDULER = re.compile(r"\b(beat|clock|scheduler|cron)\b| -B\b")
 
 Endpoints = Sequence[Mapping[str, object]]
 
 
-def write_deployment(app: App, name: str, endpoints: Endpoints) -> str:
-    """Return the deployment file. The last of the public `endpoints` has the app's own address."""
+def write_deployment(plan: Plan, name: str, endpoints: Endpoints) -> str:
+    """Return the deployment file. The last of the public `endpoints` has the project's own address."""
     lines = ["# `zlayer ship` wrote this file once; you can edit it.", "version: v1", f"deployment: {quote_text(name)}"]
-    if app.runtime.site is None:
+    if any(planned.app.runtime.site is None for planned in plan.apps):
         lines.append("expand: true  # replaces $R:NAME by a generated secret, and ${URL:SERVICE} by an address")
-    services = _AppServices(app, name, endpoints).write()
-    services |= {service: _write_database(database) for service, database in app.storage.databases.items()}
+    services: dict[str, list[str]] = {}
+    for planned in plan.apps:
+        services |= _AppServices(planned, name, endpoints, is_alone=len(plan.apps) == 1).write()
+    services |= {service: _write_database(database) for service, database in plan.databases.items()}
     lines.append("services:")
     for service, fields in services.items():
         lines += [f"  {quote_text(service)}:", *(f"    {field}" for field in fields)]
     return "\n".join(lines) + "\n"
+
+
+def locate_build(project: Project) -> tuple[str, str]:
+    """Return the folder that an app's build gets, and the path of its Dockerfile from there."""
+    return ("", f"{project.folder}/{DOCKERFILE}") if project.is_member else (project.folder, DOCKERFILE)
 
 
 def _write_database(database: Database) -> list[str]:
@@ -40,15 +50,21 @@ def _write_database(database: Database) -> list[str]:
 class _AppServices:
     """The services of one app. The first one has the image, the variables and the volumes; the others have aliases."""
 
-    def __init__(self, app: App, deployment: str, endpoints: Endpoints) -> None:
-        self._app, self._deployment, self._endpoints = app, deployment, endpoints
+    def __init__(self, planned: PlannedApp, deployment: str, endpoints: Endpoints, *, is_alone: bool) -> None:
+        app = planned.app
+        self._planned, self._app, self._deployment, self._endpoints = planned, app, deployment, endpoints
         self._runtime, self._storage, self._variables = app.runtime, app.storage, app.variables
-        self._first, *self._others = list_services(app.runtime.processes) or [WEB]
+        self._first, *self._others = planned.services
+        self._prefix = "" if is_alone else f"{planned.services[self._first]}-"  # of its volumes
+        self._passes_arguments = app.runtime.own_image is None or app.runtime.own_image.passes_arguments
+        anchor = self._prefix.replace("-", "_")
+        self._image, self._env, self._volumes = f"{anchor}image", f"{anchor}env", f"{anchor}volumes"
 
     def write(self) -> dict[str, list[str]]:
         """Return the lines of each service."""
-        services = {self._first: [*self._write_first()]}
-        services |= {name: [*self._write_other(name)] for name in self._others}
+        names = self._planned.services
+        services = {names[self._first]: [*self._write_first()]}
+        services |= {names[name]: [*self._write_other(name)] for name in self._others}
         if self._storage.media is not None:
             services["media"] = [*self._write_media(*self._storage.media)]
         return services
@@ -57,42 +73,61 @@ class _AppServices:
         site = self._runtime.site
         yield from self._write_image()
         if self._first == WEB:
-            port = {"port": self._runtime.port} if site is None else {}
-            yield "endpoints:  # for a domain: protocol: https, host: DOMAIN"
-            yield from (f"  - {to_flow_style({**endpoint, **port})}" for endpoint in self._endpoints)
+            yield from self._write_endpoints()
         if site is not None:
             yield f"static: {to_flow_style({'path': '/site', **site.fields})}"
             return
         yield from self._write_process(self._first)
         yield from self._write_release()
-        yield "env: &env" if self._others else "env:"
+        yield f"env: &{self._env}" if self._others else "env:"
         yield from self._write_variables()
         if unset := [name for name in self._variables.unset if not is_public(self._runtime, name)]:
             yield f"  # The app may need these variables. To set one, type: zlayer env set {self._deployment} NAME"
             yield from (f"  # {name}{self._note_value(name)}" for name in unset)
         if self._storage.volumes:
-            yield "volumes: &volumes" if self._others else "volumes:"
+            yield f"volumes: &{self._volumes}" if self._others else "volumes:"
             # With `shared`, an update starts the new replica before the old one stops
             shared = {"shared": True} if "db" in self._storage.databases and not self._storage.has_sqlite else {}
             yield from (f"  - {to_flow_style(self._describe_volume(path) | shared)}" for path in self._storage.volumes)
             yield "backup: {}  # each night, once the cluster has a backup target"
 
+    def _write_endpoints(self) -> Iterator[str]:
+        port, paths = {"port": self._runtime.port} if self._runtime.site is None else {}, self._planned.paths
+        if not paths:
+            yield f"endpoints: [{to_flow_style({'name': WEB, 'protocol': 'http', **port})}]  # only for other services"
+            return
+        yield "endpoints:  # " + (
+            "for a domain: protocol: https, host: DOMAIN" if "" in paths else "with the protocol and host of web"
+        )
+        for path, is_stripped in paths.items():
+            for endpoint in self._endpoints:
+                fields = {**endpoint, **port}
+                if path:
+                    fields |= {"name": service_name(f"{endpoint['name']}{path}"), "path": path}
+                if is_stripped:
+                    fields["strip_prefix"] = True
+                yield f"  - {to_flow_style(fields)}"
+
     def _write_other(self, name: str) -> Iterator[str]:
         process, first = self._runtime.processes[name], self._runtime.processes[self._first]
-        yield "image: *image"
-        yield f"command: {to_flow_style({'args': split_command(process.command)})}"
+        yield f"image: *{self._image}"
+        if self._passes_arguments:
+            yield f"command: {to_flow_style({'args': self._split(process.command)})}"
+        else:
+            command = to_flow_style({"entrypoint": self._split(process.command), "args": []})
+            yield f"command: {command}  # the image's ENTRYPOINT would start the web server"
         yield from self._write_process(name)
-        yield from ["env: *env"] if self._may_repeat_by_alias() else ["env:", *self._write_variables()]
+        yield from [f"env: *{self._env}"] if self._may_repeat_by_alias() else ["env:", *self._write_variables()]
         if self._storage.volumes:
-            yield "volumes: *volumes"
+            yield f"volumes: *{self._volumes}"
         if self._storage.volumes and not process.schedule:
             yield "backup: {}"
         if self._storage.has_sqlite and not (first.schedule or process.schedule):
-            yield f"depends: [{{service: {quote_text(self._first)}}}]  # which migrates"
+            yield f"depends: [{{service: {quote_text(self._planned.services[self._first])}}}]  # which migrates"
 
     def _write_media(self, path: str, folder: str) -> Iterator[str]:
         volume = next(self._describe_volume(one) for one in self._storage.volumes if f"{folder}/".startswith(f"{one}/"))
-        yield "image: *image"
+        yield f"image: *{self._image}"
         yield f"static: {to_flow_style({'path': folder})}  # uploads, which Django serves only with DEBUG"
         yield f"volumes: [{to_flow_style(volume | {'read_only': True})}]"
         yield "endpoints:  # with the protocol and host of web"
@@ -100,20 +135,33 @@ class _AppServices:
             yield f"  - {to_flow_style({**endpoint, 'path': path, 'strip_prefix': True})}"
 
     def _write_image(self) -> Iterator[str]:
-        runtime, args, endpoint = self._runtime, self._variables.args, self._endpoints[-1]
-        yield "image: &image" if self._others or self._storage.media else "image:"
-        yield from ("  build:", f"    file: {DOCKERFILE}")
+        runtime, args = self._runtime, self._variables.args
+        yield f"image: &{self._image}" if self._others or self._storage.media else "image:"
+        context, file = (
+            locate_build(self._planned.project) if runtime.own_image is None else ("", runtime.own_image.file)
+        )
+        yield "  build:"
+        if context:
+            yield f"    context: {quote_text(context)}"
+        yield f"    file: {quote_text(file)}"
         if runtime.recipe.secrets:
             yield f"    secrets: {to_flow_style(runtime.recipe.secrets)}"
-        host = str(endpoint.get("host", "localhost"))
-        own = {OWN_URL: f"{endpoint['protocol']}://{host}", OWN_HOST: host}
         unset = [name for name in self._variables.unset if is_public(runtime, name)]
         if args or unset:
             yield f"    {'' if args else '# '}args:  # visitors can read these. Each needs an ARG in {DOCKERFILE}"
-        yield from (f"      {quote_text(name)}: {quote_text(own.get(value, value))}" for name, value in args.items())
+        yield from (
+            f"      {quote_text(name)}: {quote_text(self._with_address(value))}" for name, value in args.items()
+        )
         yield from (f"      # {name}: VALUE{self._note_value(name)}" for name in unset)
         if runtime.site is not None and (others := [name for name in self._variables.unset if name not in unset]):
             yield f"    # Not set, because a static site keeps no secrets: {', '.join(others)}"
+
+    def _with_address(self, value: str) -> str:
+        """The server replaces no reference in the arguments of a build."""
+        if not self._endpoints:
+            return value
+        protocol, host = self._endpoints[-1]["protocol"], str(self._endpoints[-1].get("host", "localhost"))
+        return value.replace(OWN_URL, f"{protocol}://{host}").replace(OWN_HOST, host)
 
     def _write_process(self, name: str) -> Iterator[str]:
         process = self._runtime.processes[name]
@@ -121,22 +169,36 @@ class _AppServices:
             yield from ("rtype: cron", f"schedule: {quote_text(process.schedule)}")
         else:
             yield "scale: {mode: fixed, replicas: 1}"
-            if name != WEB and _SCHEDULER.search(f"{name} {process.command}"):
-                yield "update: {strategy: recreate}  # two schedulers would start each task twice"
-        yield "init_process: true"
+            if process.is_single:
+                yield f"{RECREATE}  # two bots would answer each message twice"
+            elif name != WEB and _SCHEDULER.search(f"{name} {process.command}"):
+                yield f"{RECREATE}  # two schedulers would start each task twice"
+        yield from (f"{key}: {to_flow_style(value)}" for key, value in process.fields.items())
+        if self._runtime.own_image is None:  # an image's own init, such as s6, must have the PID 1
+            yield "init_process: true"
         if self._app.guards_files and not process.schedule:
             yield "disposable: []  # paths outside of volumes whose files a ship may delete"
 
     def _write_release(self) -> Iterator[str]:
         if (release := self._runtime.processes.get(RELEASE)) is None:
             return
-        command = to_flow_style(split_command(release.command))
+        command = to_flow_style(self._split(release.command))
         needs_volumes = self._storage.volumes and "db" not in self._storage.databases
         if self._runtime.processes[self._first].schedule or needs_volumes:
             yield "init:  # in place of `release`, which has no volumes"
             yield f"  steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]"
+        elif not self._passes_arguments:
+            yield "init:  # in place of `release`, for which the image's ENTRYPOINT would start the web server"
+            yield f"  steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]"
         else:
             yield f"release: {command}  # before each new version starts"
+
+    def _split(self, command: str) -> list[str]:
+        words = split_command(command)
+        if self._runtime.own_image is None or words[:2] != ["bash", "-c"]:
+            return words
+        is_simple = not re.search(r"[;&|\n]|^\w+=|^exec ", command)  # then the program itself gets the stop signal
+        return ["sh", "-c", f"exec {command}" if is_simple else command]  # the image may lack bash
 
     def _write_variables(self) -> Iterator[str]:
         for name, value in {"PORT": str(self._runtime.port), **self._variables.env}.items():
@@ -151,5 +213,6 @@ class _AppServices:
         return repeated_nodes <= SpecLimits().max_alias_nodes // 2
 
     def _describe_volume(self, path: str) -> dict[str, object]:
-        short = path.removeprefix("/app/")
-        return {"name": service_name(path if f"/{short}" in self._storage.volumes else short), "target": path}
+        short = path.removeprefix(f"{self._planned.project.home}/")
+        name = service_name(path if f"/{short}" in self._storage.volumes else short)
+        return {"name": service_name(self._prefix + name), "target": path}

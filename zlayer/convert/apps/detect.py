@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from zlayer.convert.apps.data import Data, find_data
 from zlayer.convert.apps.existing_databases import check_databases
 from zlayer.convert.apps.findings import RELEASE, App, Runtime
-from zlayer.convert.apps.languages import BY_MARKER
+from zlayer.convert.apps.languages import BY_MARKER, PAGES_LANGUAGE
 from zlayer.convert.apps.platforms import read_platforms
 from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.stand_ins import choose_stand_ins
 from zlayer.convert.apps.storage import CONTENT_FILE, Storage, has_files
+from zlayer.convert.apps.system_packages import list_libraries
 from zlayer.convert.apps.values import Values, choose_values
 from zlayer.convert.apps.variables import list_variables
 from zlayer.errors import InvalidError
@@ -23,11 +24,17 @@ _EXAMPLES = r"^(\.?env[\w.]*[._-](example|sample|template|dist)|\.?(example|samp
 
 def detect_app(project: Project, marker: str, values: Values) -> App:
     """Return all findings. `marker`: the file that shows the language. Raises ZlayerError."""
-    runtime = read_runtime(project, marker)
+    return complete_app(project, marker, read_runtime(project, marker), values)
+
+
+def complete_app(project: Project, marker: str, runtime: Runtime, values: Values) -> App:
+    """Return all findings, with the result of `read_runtime`. Raises ZlayerError."""
     if runtime.site is None and not runtime.processes.keys() - {RELEASE}:
         raise _refuse_without_command(project, marker, runtime)
     examples = read_examples(project)
     reads = list_variables(project, runtime.packages, runtime.wanted | examples.keys())
+    inherited = {name: value for name, value in values.inherited.items() if name in reads.names}
+    values = values._replace(local={**inherited, **values.local})
     reads = reads._replace(names=reads.names | values.local.keys())
     examples |= {name: value[:300] for name, value in values.local.items()}
     data = Data(runtime.storage, runtime.env)
@@ -39,19 +46,29 @@ def detect_app(project: Project, marker: str, values: Values) -> App:
     if runtime.site is None:
         check_databases(project, runtime, variables, values.deployment)
         variables = replace(variables, stand_ins=choose_stand_ins(runtime, variables, reads.wanted, examples))
-    warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, data.storage), *variables.warnings)
-    return App(runtime=runtime, storage=replace(data.storage, databases=kept), variables=variables, warnings=warnings)
+    storage = replace(data.storage, databases=kept)
+    runtime = _with_push(project, runtime, storage)
+    warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, storage), *variables.warnings)
+    return App(runtime=runtime, storage=storage, variables=variables, warnings=warnings)
 
 
 def read_runtime(project: Project, marker: str) -> Runtime:
     """Return how the app is built and started, which may be without any process. Raises ZlayerError."""
-    language, declared = BY_MARKER[marker], read_platforms(project)
+    language, declared = BY_MARKER.get(marker, PAGES_LANGUAGE), read_platforms(project)
     unread = project.load_code(language.code)
     runtime: Runtime = importlib.import_module(language.reader).read(project, declared)
     warnings = [*declared.warnings]
     if unread:
         warnings.append(f"the code is large: {unread} and deeper files were not searched for data it writes")
-    return replace(runtime, warnings=(*warnings, *runtime.warnings))
+    if declared.functions and runtime.site is not None:
+        raise InvalidError(
+            f"{declared.functions} is a function for Vercel, which no process of the site would run",
+            fix="write a server for its routes and the site's files, and name it in a Procfile, as `web: COMMAND`",
+        )
+    words = {word for process in runtime.processes.values() for word in process.command.split()}
+    libraries = runtime.recipe.libraries | list_libraries(runtime.packages, words) | declared.system_packages
+    recipe = replace(runtime.recipe, libraries=libraries)
+    return replace(runtime, recipe=recipe, warnings=(*warnings, *runtime.warnings))
 
 
 def read_examples(project: Project) -> dict[str, str]:
@@ -60,8 +77,18 @@ def read_examples(project: Project) -> dict[str, str]:
     return dict(re.findall(r"""(?m)^(?:export )?([A-Z][A-Z0-9_]{0,99}) *= *["']?([^"'\s]{0,300})""", text))
 
 
+def _with_push(project: Project, runtime: Runtime, storage: Storage) -> Runtime:
+    """A push changes tables without a record of it, so it runs only on a database that is new."""
+    if runtime.push is None or RELEASE in runtime.processes:
+        return runtime
+    if ("db" in storage.databases or storage.has_sqlite) and not project.is_established:
+        return replace(runtime, processes={**runtime.processes, RELEASE: runtime.push})
+    what = f"no migrations were found, so nothing creates tables. Try: add `release` with {runtime.push.origin}"
+    return replace(runtime, warnings=(*runtime.warnings, what))
+
+
 def _refuse_without_command(project: Project, marker: str, runtime: Runtime) -> InvalidError:
-    fix = "write `web: COMMAND` in a file called Procfile; the command must listen on $PORT"
+    fix = "write `web: COMMAND` in a file called Procfile, or `worker: COMMAND` if it does not listen on $PORT"
     if marker != "package.json" and "package.json" in project.names:
         fix += ". For Node.js: zlayer ship package.json"
     if "index.html" in project.names:

@@ -4,49 +4,35 @@ import json
 import posixpath
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 
-from zlayer.convert.apps.findings import COPY, App, Runtime, list_services
+from zlayer.convert.apps.findings import COPY, App, Recipe, Runtime, list_services
 from zlayer.convert.apps.variables import STAND_IN, is_public
 from zlayer.model.deployment import WRITTEN_DOCKERFILE
 
 DOCKERFILE = WRITTEN_DOCKERFILE  # Railway and Render would build the user's present production from `Dockerfile`
-_DEBIAN = {  # what a package needs to compile or to load
-    **dict.fromkeys(("psycopg2", "django-heroku"), "gcc libc6-dev libpq-dev"),
-    **dict.fromkeys(("sqlite3", "better-sqlite3"), "g++ make python3"),
-    "psycopg": "libpq5",
-    "mysqlclient": "gcc libc6-dev pkg-config libmariadb-dev",
-    "python:3.8-slim": "build-essential libffi-dev libjpeg-dev libpq-dev zlib1g-dev",  # older pins have no wheels
-    "uwsgi": "gcc libc6-dev",
-    "python-magic": "libmagic1",
-    "opencv-python": "libgl1 libglib2.0-0",
-    "weasyprint": "libpango-1.0-0 libpangoft2-1.0-0",
-    "prisma": "openssl ca-certificates",
-    **{program: program for program in ("rsync", "make")},
-    "curl": "curl ca-certificates",
-    "git": "git ca-certificates",
-}
+_OF_FULL_IMAGES = frozenset({"openssl", "ca-certificates", "curl", "make", "git"})
 _AND = " \\\n && "
 
 
-def write_dockerfile(app: App, first_line: str) -> str:
-    """Return the Dockerfile."""
+def write_dockerfile(app: App, first_line: str, home: str, cache_id: str) -> str:
+    """Return the Dockerfile. `home`: the app's folder in the image. `cache_id`: distinguishes the app from others."""
     runtime, recipe, variables = app.runtime, app.runtime.recipe, app.variables
     lines = [first_line, "# You can edit this file. If you delete it, `zlayer ship` writes it again.", *recipe.stage]
-    lines.append(f"FROM docker.io/library/{recipe.base}{'' if runtime.site is None else ' AS build'}")
-    if debian := " ".join(_list_debian_packages(runtime)):
-        install = f"apt-get install -y --no-install-recommends {debian}"
-        lines.append(f"RUN apt-get update && {install} && rm -rf /var/lib/apt/lists/*")
-    outside = " ".join(["/app", *(path for path in app.storage.volumes if not path.startswith("/app/"))])
-    lines += [*recipe.setup, f"RUN install -d -o 1000 -g 1000 {outside}", "USER 1000:1000", "WORKDIR /app"]
-    lines += [*recipe.install, ""]
-    if f"{COPY} . ./" not in recipe.install:
+    if not recipe.base:
+        return "\n".join([*lines, "FROM scratch", "COPY . /site", ""])
+    lines += [*_write_stages(app), *recipe.after_install, ""]
+    if f"{COPY} . ./" not in recipe.after_install and (
+        recipe.installed != "/app" or f"{COPY} . ./" not in recipe.install
+    ):
         lines.append(f"{COPY} . ./")
+    if home != "/app":
+        lines.append(f"WORKDIR {home}")
     if public := [*variables.args, *(name for name in variables.unset if is_public(runtime, name))]:
         lines += ["# Public values, from `args` in zlayer.yaml", *(f"ARG {name}" for name in public)]
     if variables.args and runtime.site is None:
         lines.append("ENV " + " ".join(f"{name}=${name}" for name in variables.args))
-    lines += [*_write_build(app), "", *_write_end(runtime)]
+    lines += [*_write_build(app, cache_id), "", *_write_end(runtime, home)]
     return "\n".join(lines).replace("\n\n\n", "\n\n") + "\n"
 
 
@@ -56,27 +42,49 @@ def split_command(command: str) -> list[str]:
     return command.split() if is_plain else ["bash", "-c", command]
 
 
-def _list_debian_packages(runtime: Runtime) -> list[str]:
-    needing = {runtime.recipe.base, *runtime.packages}
-    if {"binary", "psycopg-binary"} & runtime.packages:
-        needing.discard("psycopg")
-    words = {word for process in runtime.processes.values() for word in process.command.split()}
-    needing |= {"rsync", "make", "curl"} & words
-    return sorted({word for name in needing for word in _DEBIAN.get(name, "").split()})
+def _write_stages(app: App) -> Iterator[str]:
+    """Yield the lines up to the installed packages. A slim image keeps uploads small, but has no compiler."""
+    recipe = app.runtime.recipe
+    folders = ["/app", *(path for path in app.storage.volumes if not path.startswith("/app/"))]
+    if app.runtime.site is not None or recipe.full_base in ("", recipe.base):
+        image = f"{recipe.full_base} AS build" if app.runtime.site is not None else recipe.base
+        is_full = bool(recipe.full_base)
+        yield from _start_stage(
+            recipe, image, recipe.libraries - _OF_FULL_IMAGES if is_full else recipe.libraries, folders
+        )
+        yield from ("", *recipe.install)
+        return
+    yield "# This image has the compilers that some packages need"
+    yield from _start_stage(recipe, f"{recipe.full_base} AS packages", recipe.headers, ["/app"])
+    yield from ("", *recipe.install, "")
+    yield from _start_stage(recipe, recipe.base, recipe.libraries, folders)
+    yield f"{COPY} --from=packages {recipe.installed} {recipe.installed}"
 
 
-def _write_build(app: App) -> Iterator[str]:
+def _start_stage(recipe: Recipe, image: str, debian: Set[str], folders: list[str]) -> Iterator[str]:
+    yield f"FROM docker.io/library/{image}"
+    if debian:
+        install = f"apt-get install -y --no-install-recommends {' '.join(sorted(debian))}"
+        yield f"RUN apt-get update && {install} && rm -rf /var/lib/apt/lists/*"
+    yield from recipe.setup
+    if recipe.build_cache and not image.endswith(" AS packages"):  # a mount would create its folders for root
+        parts = recipe.build_cache.split("/")
+        folders = [*folders, *("/".join(parts[:count]) for count in range(3, len(parts) + 1))]
+    yield from (f"RUN install -d -o 1000 -g 1000 {' '.join(folders)}", "USER 1000:1000", "WORKDIR /app", *recipe.env)
+
+
+def _write_build(app: App, cache_id: str) -> Iterator[str]:
     """Yield a single RUN: each one after the source costs every ship a container and a layer."""
     steps, stand_ins, storage = list(app.runtime.recipe.build), app.variables.stand_ins, app.storage
+    cache = app.runtime.recipe.build_cache
     if steps and stand_ins:
         yield "# A build gets no secret and no database. Add a stand-in for each variable without which the code fails"
         pairs = (f"{name}={shlex.quote(value)}" for name, value in stand_ins.items())
         steps.insert(0, "export " + " \\\n    ".join(pairs))
         if app.runtime.is_bundled and STAND_IN in steps[0]:
             advice = "These files contain a stand-in. Read that variable at run time, or pass it by ARG if it is public"
-            steps.append(
-                f"if grep -rlF --exclude-dir=node_modules {STAND_IN} .; then \\\n    echo '{advice}'; exit 1; fi"
-            )
+            skipped = "--exclude-dir=node_modules --exclude-dir=cache" if cache else "--exclude-dir=node_modules"
+            steps.append(f"if grep -rlF {skipped} {STAND_IN} .; then \\\n    echo '{advice}'; exit 1; fi")
     inside = (path for path in storage.volumes if path.startswith("/app/"))
     folders = sorted({*inside, *map(posixpath.dirname, storage.links)} - {"/app"})
     if folders or storage.links:
@@ -84,13 +92,15 @@ def _write_build(app: App) -> Iterator[str]:
     if folders:
         steps.append(f"mkdir -p {' '.join(folders)}")
     steps += [f"ln -sf {target} {path}" for path, target in storage.links.items()]
-    if steps:
+    if steps and cache:
+        yield f"RUN --mount=type=cache,id={cache_id},target={cache},uid=1000,gid=1000 \\\n    {_AND.join(steps)}"
+    elif steps:
         yield f"RUN {_AND.join(steps)}"
 
 
-def _write_end(runtime: Runtime) -> list[str]:
+def _write_end(runtime: Runtime, home: str) -> list[str]:
     if runtime.site is not None:
-        copy = f"COPY --from=build /app/{runtime.site.folder} /site"
+        copy = f"COPY --from=build {home}/{runtime.site.folder} /site"
         return ["# The proxy serves these files itself", "FROM scratch", copy]
     first = runtime.processes[list_services(runtime.processes)[0]]
     return [f"ENV HOST=0.0.0.0 PORT={runtime.port}", f"CMD {json.dumps(split_command(first.command))}"]

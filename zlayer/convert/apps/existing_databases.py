@@ -4,6 +4,7 @@ import re
 
 from zlayer.convert.apps.findings import Runtime, Variables
 from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.storage import find_hosted_driver
 from zlayer.convert.apps.variables import DATABASE_NAME, DATABASE_URL, LOCAL_ADDRESS, name_secret
 from zlayer.errors import InvalidError
 
@@ -26,6 +27,13 @@ def check_databases(project: Project, runtime: Runtime, variables: Variables, de
             f"{lacking[0]} is not set",
             why=f"the app uses MongoDB ({min(drivers)}), which `zlayer ship` does not add",
             fix=f"zlayer secret set {name_secret(deployment, lacking[0])} --grant {deployment}",
+        )
+    if lacking and (driver := find_hosted_driver(project)) and not addresses:
+        raise InvalidError(
+            f"{lacking[0]} is not set",
+            why=f"{driver} reaches only its provider's databases, so the app gets no new one",
+            fix=f"use the driver pg in its place; or keep the provider: zlayer secret set "
+            f"{name_secret(deployment, lacking[0])} --grant {deployment}",
         )
     texts = {
         name: re.sub(r"(?m)^ *[#;].*|^.{500,}", "", project.read_start(name)) for name in project.match(_CONFIGURATION)

@@ -7,7 +7,7 @@ import msgspec
 
 from zlayer.convert.apps.storage import Storage
 
-WEB, RELEASE = "web", "release"
+WEB, WORKER, RELEASE = "web", "worker", "release"
 OWN_URL, OWN_HOST = "${URL:web}", "${HOST:web}"
 COPY = "COPY --chown=1000:1000"
 _DECLARING_FILES = ("Procfile", "render.yaml", "fly.toml")  # in these, `web` means that a process serves requests
@@ -19,6 +19,8 @@ class Process(NamedTuple):
     command: str
     origin: str  # the file or package that names it
     schedule: str = ""
+    fields: Mapping[str, object] = {}  # further ones of its service
+    is_single: bool = False  # two replicas would do the same work twice
 
 
 Processes = Mapping[str, Process]
@@ -31,6 +33,8 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     env: Mapping[str, str] = {}  # as in the deployment file
     wanted: Set[str] = frozenset()  # all variables, also those without a value
     site: str = ""  # the output folder of a static site
+    system_packages: Set[str] = frozenset()  # of Debian
+    functions: str = ""  # a file that only Vercel can run
     storage: Storage = Storage()
     warnings: tuple[str, ...] = ()
 
@@ -38,11 +42,19 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
 class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     """How an image is built."""
 
-    base: str  # the official image
-    stage: tuple[str, ...] = ()  # Dockerfile lines of an earlier stage
-    setup: tuple[str, ...] = ()  # Dockerfile lines that run as root
-    install: tuple[str, ...] = ()  # Dockerfile lines that run before the source is copied
+    base: str  # the official image; empty: the files are not built
+    full_base: str = ""  # the official image with compilers, on which the packages are installed
+    libraries: Set[str] = frozenset()  # packages of Debian for `base`
+    headers: Set[str] = frozenset()  # packages of Debian for `full_base`
+    # Lines of the Dockerfile:
+    stage: tuple[str, ...] = ()  # a whole earlier stage
+    setup: tuple[str, ...] = ()  # run as root on each image
+    env: tuple[str, ...] = ()  # on each image
+    install: tuple[str, ...] = ()  # on `full_base`, before the source is copied
+    installed: str = ""  # the folder that `install` fills
+    after_install: tuple[str, ...] = ()
     build: tuple[str, ...] = ()  # shell commands that run after the source is copied
+    build_cache: str = ""  # a folder that the next build gets, but not the image
     secrets: Mapping[str, str] = {}  # files that only the build gets, by their IDs
 
 
@@ -51,6 +63,13 @@ class Site(NamedTuple):
 
     folder: str
     fields: Mapping[str, object]  # further fields of its `static`
+
+
+class OwnImage(NamedTuple):
+    """The project's own Dockerfile."""
+
+    file: str
+    passes_arguments: bool  # its ENTRYPOINT runs another command if it gets one
 
 
 class Runtime(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,10 +84,27 @@ class Runtime(msgspec.Struct, frozen=True, kw_only=True):
     wanted: Set[str]
     storage: Storage
     site: Site | None = None
+    own_image: OwnImage | None = None  # with it, `recipe` is empty
     is_bundled: bool = False  # the build may compile variables into its output
     has_web_framework: bool = False
+    is_front_end: bool = False  # a site, or a framework that renders pages
+    is_bot: bool = False
+    listens: bool = False  # its code opens a port
+    commands: str = ""  # those of its processes and its build, with the scripts that they run
+    push: Process | None = None  # creates the tables from a schema without migrations
     settings: str = ""  # the text of Django's settings module
     warnings: tuple[str, ...] = ()
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether a file for another platform names one of its services."""
+        return any(self.processes[name].origin.startswith(_DECLARING_FILES) for name in list_services(self.processes))
+
+    @property
+    def is_surely_an_app(self) -> bool:
+        """Whether it has a service, and is neither a library nor a script."""
+        has_evidence = self.has_web_framework or self.listens or self.is_bot or self.is_declared
+        return has_evidence and bool(list_services(self.processes))
 
 
 class Variables(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,7 +7,7 @@ from zlayer.convert.apps.findings import COPY, WEB, Declared, Processes, Recipe,
 from zlayer.convert.apps.project import Project, check_plain, find
 from zlayer.errors import InvalidError
 
-_LEAST_MINOR = 25  # a newer compiler builds older modules, and has the security fixes
+_COMPILER = "golang:1-trixie"  # the newest one builds older modules, and has the security fixes
 
 
 def read(project: Project, declared: Declared) -> Runtime:
@@ -19,17 +19,16 @@ def read(project: Project, declared: Declared) -> Runtime:
     if len(mains) != 1:
         raise InvalidError(f"the module has {len(mains)} main packages", why=", ".join(mains), fix="write a Dockerfile")
     name = check_plain(posixpath.basename(re.sub(r"/v\d+$", "", path) if mains == ["."] else mains[0]), "go.mod")
-    minor = max(_LEAST_MINOR, int(find(r"^go 1\.(\d{1,3})", module) or 0))
     packages = {*re.findall(r"\.\w{2,3}/([\w-]+/[\w-]+)", module)}
     recipe = Recipe(
-        base="debian:13-slim",
-        stage=_write_stage(project, f"golang:1.{minor}", check_plain(mains[0], "go.mod"), name),
+        base="debian:trixie-slim",
+        stage=_write_stage(project, _COMPILER, check_plain(mains[0], "go.mod"), name),
         setup=("COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/", "RUN useradd -m -u 1000 app"),
-        install=(f"{COPY} . ./", "COPY --from=build /out/ /usr/local/bin/"),
+        after_install=(f"{COPY} . ./", "COPY --from=build /out/ /usr/local/bin/"),
         build=("touch .env",) if "joho/godotenv" in packages else (),  # its examples exit without that file
     )
     return Runtime(
-        title=f"an app in Go 1.{minor} (go.mod)",
+        title="an app in Go (go.mod)",
         packages=packages,
         recipe=recipe,
         port=int(project.find(r'"(?:0\.0\.0\.0)?:(\d{2,5})"') or 8080),
@@ -37,6 +36,7 @@ def read(project: Project, declared: Declared) -> Runtime:
         env={**declared.env, "GIN_MODE": "release"} if "gin-gonic/gin" in packages else declared.env,
         wanted=declared.wanted,
         storage=declared.storage,
+        commands="\n".join(process.command for process in declared.processes.values()),
         has_web_framework=bool(project.locate(r"ListenAndServe|gin-gonic/gin|labstack/echo|gofiber/fiber")),
     )
 

@@ -3,7 +3,7 @@
 import json
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -33,7 +33,29 @@ class Project:
         self.names = dict.fromkeys(sorted(names, key=lambda name: (name.count("/"), name)))
         self.read_start, self.find_year = read, find_year
         self.code: dict[str, str] = {}
+        self.folder = ""  # of the app, below that of the whole project
         self.home = "/app"  # the app's folder in the image
+        self.root = self  # the whole project
+        self.is_member = False  # of the root's workspace, which the image then contains
+        self.excluded: tuple[str, ...] = ()  # the folders of other apps
+        # A deployment of an earlier release exists, so rules that would change its services or volumes do not apply
+        self.is_established = False
+
+    def within(self, folder: str, *, is_member: bool) -> "Project":
+        """Return the files of the app in a folder."""
+        prefix = f"{folder}/"
+        names = [name.removeprefix(prefix) for name in self.names if name.startswith(prefix)]
+        inner = Project(names, lambda name: self.read_start(prefix + name), lambda name: self.find_year(prefix + name))
+        inner.folder, inner.root, inner.is_member, inner.is_established = folder, self, is_member, self.is_established
+        inner.home = f"/app/{folder}" if is_member else "/app"
+        return inner
+
+    def without(self, folders: Collection[str]) -> "Project":
+        """Return the files of the root's app, if these folders have other apps."""
+        prefixes = tuple(f"{folder}/" for folder in folders)
+        rest = Project([name for name in self.names if not name.startswith(prefixes)], self.read_start, self.find_year)
+        rest.root, rest.excluded, rest.is_established = self, tuple(folders), self.is_established
+        return rest
 
     def select(self, *names: str) -> list[str]:
         """Return those of the files that exist."""

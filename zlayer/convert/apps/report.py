@@ -2,19 +2,40 @@
 
 from collections.abc import Iterator
 
-from zlayer.convert.apps.findings import App, Variables
+from zlayer.convert.apps.findings import Variables
+from zlayer.convert.apps.plan import Plan, PlannedApp
 from zlayer.convert.apps.storage import ENGINES, Storage
 
+SHOWN_FOLDERS = 5
 
-def describe_app(app: App) -> Iterator[str]:
+
+def describe_plan(plan: Plan) -> Iterator[str]:
     """Yield a line for each finding."""
-    runtime = app.runtime
-    yield f"found     {runtime.title}"
-    if runtime.site is not None:
+    for planned in plan.apps:
+        yield from _describe_app(planned)
+    reasons: dict[str, list[str]] = {}
+    for folder, why in plan.left_out.items():
+        reasons.setdefault(why, []).append(folder)
+    for why, folders in reasons.items():
+        more = f" and {len(folders) - SHOWN_FOLDERS} more" if len(folders) > SHOWN_FOLDERS else ""
+        yield f"left out  {', '.join(folders[:SHOWN_FOLDERS])}{more}: {why}"
+
+
+def _describe_app(planned: PlannedApp) -> Iterator[str]:
+    app, runtime, folder = planned.app, planned.app.runtime, planned.project.folder
+    yield f"found     {f'in {folder}/: ' if folder else ''}{runtime.title}"
+    if runtime.site is not None and runtime.recipe.base:
         yield f"site      the files that the build writes to {runtime.site.folder}/"
     for name, process in runtime.processes.items():
         schedule = f", at {process.schedule}" if process.schedule else ""
-        yield f"{name:9} {process.command}{schedule} ({process.origin})"
+        text = (
+            f"{process.origin} (no migrations)"
+            if process is runtime.push
+            else f"{process.command}{schedule} ({process.origin})"
+        )
+        yield f"{planned.services.get(name, name):9} {text}"
+    if paths := [path for path in planned.paths if path]:
+        yield f"public    at {', '.join(paths)} of the front end's address"
     yield from describe_storage(app.storage)
     if app.guards_files:
         yield "data      a later ship stops before it deletes data that the app writes outside of volumes"

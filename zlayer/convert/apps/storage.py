@@ -34,10 +34,16 @@ ENGINES = {
         "db",
         17,
         f"{_SQL}|PG|POSTGRES(?:QL|_PRISMA)?|DIRECT",
-        "pg postgres pg-promise @prisma/adapter-pg prisma:postgresql psycopg psycopg2 psycopg2-binary psycopg-binary "
-        "asyncpg django-heroku django-on-heroku lib/pq jackc/pgx",
+        "pg postgres pg-promise @prisma/adapter-pg @prisma/orm-postgres prisma:postgresql psycopg psycopg2 "
+        "psycopg2-binary psycopg-binary asyncpg django-heroku django-on-heroku lib/pq jackc/pgx",
     ),
-    "mysql": Engine("MySQL", "db", 8.4, f"{_SQL}|MYSQL|JAWSDB", "mysql2 prisma:mysql mysqlclient pymysql aiomysql"),
+    "mysql": Engine(
+        "MySQL",
+        "db",
+        8.4,
+        f"{_SQL}|MYSQL|JAWSDB",
+        "mysql2 prisma:mysql mysqlclient pymysql aiomysql mysql-connector-python",
+    ),
     "redis": Engine(
         "Redis",
         "redis",
@@ -46,6 +52,7 @@ ENGINES = {
         "redis ioredis bull bullmq rq django-rq django-redis channels-redis arq redis/go-redis",
     ),
 }
+_NEWER_DRIVERS = ("@prisma/orm-postgres", "mysql-connector-python")  # 0.5.0 gave them no database
 # Debian's package ssl-cert makes these files in the official image
 _TLS = "ssl=on ssl_cert_file=/etc/ssl/certs/ssl-cert-snakeoil.pem ssl_key_file=/etc/ssl/private/ssl-cert-snakeoil.key"
 
@@ -91,6 +98,10 @@ class Storage(msgspec.Struct, frozen=True, kw_only=True):
                 why="without a volume, each ship would delete the data; a volume there would hide each new version",
                 fix="give the data its own folder, such as uploads/",
             )
+        return self.with_own_volume(path, origin)
+
+    def with_own_volume(self, path: str, origin: str) -> "Storage":
+        """Add a volume for a folder that is known to have only data, unless another one contains the path."""
         if self.keeps(path):
             return self
         outside = {other: source for other, source in self.volumes.items() if not other.startswith(f"{path}/")}
@@ -114,9 +125,17 @@ def refer_to_database(engine: str, part: str = "") -> str:
     return f"${{URL:{service}:postgresql}}" if engine == "postgres" else f"${{URL:{service}}}"
 
 
-def find_driver(packages: Collection[str], engine: str) -> str:
+def find_driver(project: Project, packages: Collection[str], engine: str) -> str:
     """Return the app's package for a database server, or nothing."""
-    return next((name for name in ENGINES[engine].drivers.split() if name in packages), "")
+    drivers = (name for name in ENGINES[engine].drivers.split() if name in packages)
+    return next((name for name in drivers if not (project.is_established and name in _NEWER_DRIVERS)), "")
+
+
+def find_hosted_driver(project: Project) -> str:
+    """Return the driver that the code imports, and that reaches only the databases of one provider; or nothing."""
+    if project.is_established or project.locate(r"""(from|require\() *["'](pg|postgres|@prisma/adapter-pg)["']"""):
+        return ""
+    return project.find(r"""(?:from|require\() *["'](@neondatabase/serverless|@vercel/postgres)["']""")
 
 
 def has_files(project: Project, folder: str, files: str) -> bool:

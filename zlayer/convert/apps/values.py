@@ -29,6 +29,8 @@ _OWN_KEY = re.compile(
 _HOSTS = re.compile(r"(DJANGO_)?ALLOWED_HOSTS|RENDER_EXTERNAL_HOSTNAME|RAILWAY_(PUBLIC_DOMAIN|STATIC_URL)")
 _PLATFORM = {"RENDER": "true", "DYNO": "web.1"}  # apps test these to choose their settings for production
 _FIXED_KEY = r"""(?:SECRET_KEY["'\]]* *=|secret_key *=|\bsecret:) *b?["'][^"'\n]+["']"""
+# A laptop's .env of Laravel has dozens of these, which describe the laptop
+_OF_LARAVEL = re.compile(r"(DB|REDIS|MEMCACHED|LOG|VITE)_\w+|\w+_(DRIVER|CONNECTION|STORE|MAILER)")
 _OF_THE_SERVER = ("$S:", "$R:", "${URL:db", "${URL:redis")  # such values must not get into a build
 
 
@@ -40,6 +42,9 @@ class Values(NamedTuple):
     stored: Collection[str]  # the server's secrets that the deployment may use
     may_copy: Callable[[list[str]], bool]
     may_connect: Callable[[list[str]], bool]  # to existing databases
+    inherited: Mapping[str, str] = {}  # of the whole project's .env; an app in a folder gets those that it reads
+    fixed: Mapping[str, str] = {}  # the addresses of the project's other apps
+    is_one_of_several: bool = False  # the stored secrets are for other apps, too
 
 
 class _Consent(NamedTuple):
@@ -52,8 +57,10 @@ class _Consent(NamedTuple):
 
 def choose_values(project: Project, runtime: Runtime, data: Data, reads: Reads, values: Values) -> Variables:
     """Return the values of all variables, after asking about those of `.env`. Raises InvalidError."""
-    env = _with_stored(runtime, _with_known(project, runtime, data, reads), reads, values)
+    env = {**_with_stored(runtime, _with_known(project, runtime, data, reads), reads, values), **values.fixed}
     local = {name: value for name, value in values.local.items() if not NEVER_COPIED.fullmatch(name)}
+    if "laravel/framework" in runtime.packages:
+        local = {name: value for name, value in local.items() if not _OF_LARAVEL.fullmatch(name)}
     consent = _ask_for_values(runtime, env, local, values)
     replaced = tuple(f"${{URL:{service}" for service in consent.replaced_databases)
     env, secrets = {name: value for name, value in env.items() if not value.startswith(replaced)}, {}
@@ -66,6 +73,8 @@ def choose_values(project: Project, runtime: Runtime, data: Data, reads: Reads, 
     env, args = _split_arguments(runtime, env, reads)
     notable = {name for name in reads.names if _is_notable(runtime, name)}
     missing = (notable | reads.wanted | local.keys()) - env.keys() - args.keys()
+    if "laravel/framework" in runtime.packages:
+        missing = {name for name in missing if not _OF_LARAVEL.fullmatch(name)}
     unset = tuple(sorted(name for name in missing if not NEVER_COPIED.fullmatch(name)))
     return Variables(
         env=env,
@@ -103,7 +112,8 @@ def _with_stored(runtime: Runtime, env: Mapping[str, str], reads: Reads, values:
     env, prefix = dict(env), name_secret(values.deployment, "")
     for name in (secret.removeprefix(prefix) for secret in sorted(values.stored) if secret.startswith(prefix)):
         is_own = env.get(name, "").startswith("${") or NEVER_COPIED.fullmatch(name) or is_public(runtime, name)
-        if NAME.fullmatch(name) and (name.isupper() or name in reads.names) and not is_own:
+        is_meant = name in reads.names or (name.isupper() and not values.is_one_of_several)
+        if NAME.fullmatch(name) and is_meant and not is_own:
             env[name] = f"$S:{prefix}{name}"
     return env
 
@@ -113,6 +123,7 @@ def _ask_for_values(runtime: Runtime, env: Mapping[str, str], local: Mapping[str
     usable = [
         name for name, value in local.items() if _is_usable(runtime, name, value) and env.get(name, "")[:3] != "$S:"
     ]
+    usable = [name for name in usable if name not in values.fixed]
     remote = [name for name in usable if is_remote_database(name, local[name]) and is_server]
     # A host without a dot is a container on the laptop
     asked = [name for name in remote if re.search(r"[.\[]", local[name].rpartition("@")[2])]

@@ -70,9 +70,12 @@ def list_variables(project: Project, packages: Set[str], declared: Set[str]) -> 
     """Return the variables that the code reads, and the declared ones."""
     names = {match[1] for _, match in project.search(_READS)}
     names |= {name for _, match in project.search(_UNPACKED) for name in re.findall(r"\b[A-Z]\w+", match[1])}
+    names |= {match[1] for _, match in project.search(r"\bprocess\.env\.([a-z]\w+)\b") if match[1][:4] != "npm_"}
     wanted = {*declared, *(match[1] for pattern in (_REQUIRED, _IN_SCHEMA) for _, match in project.search(pattern))}
     if project.locate(_READS_LIBPQ) and {"pg", "postgres", "psycopg", "asyncpg"} & packages:
         names |= {"PGHOST", "PGPORT", "PGUSER", "PGPASSWORD", "PGDATABASE"}
+    if project.locate(r"\bdj_database_url\.config\(|\benv\.db(_url)?\(\)"):
+        names.add("DATABASE_URL")
     for _, body in project.search(r"\(BaseSettings\):((?:\n .*)+)"):  # pydantic reads a variable for each field
         for name, rest in re.findall(r"(?m)^ {2,4}([A-Za-z]\w*) *: (.*)", body[1]):
             (names if "=" in rest else wanted).add(name.upper())

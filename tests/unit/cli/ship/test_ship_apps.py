@@ -87,7 +87,7 @@ FINDINGS = [
     (HELLO | {"a.js": "process.env.OTHER_SECRET || 'abc'"}, "not set   OTHER_SECRET"),
     (FLASK | {"Procfile": "web: python app.py"}, "web       gunicorn --threads 4 app:app"),
     (FLASK | {"db.py": "URI = 'sqlite:///notes.db'"}, "ln -sf /data/notes.db /app/instance/notes.db"),
-    (FLASK | {"requirements.txt": "-r deps/base.txt", "deps/base.txt": "psycopg2"}, "libpq-dev"),
+    (FLASK | {"requirements.txt": "-r deps/base.txt", "deps/base.txt": "psycopg2"}, "libpq5"),
     (DJANGO | {"Procfile": "web: python manage.py runserver"}, "gunicorn --threads 4 gallery.wsgi:application"),
     (DJANGO | VITE, "found     Django on Python 3.13 (.python-version)"),
     (
@@ -110,7 +110,7 @@ FINDINGS = [
         FLASK | {"app.py": "app = FastAPI()", "a.py": "class A(SQLModel, table=True)\ne = create_engine(u)"},
         "create_all(d.e)",
     ),
-    (FLASK | {"runtime.txt": "python-3.6.4"}, "zlib1g-dev"),
+    (FLASK | {"runtime.txt": "python-3.6.4"}, "python:3.8-bookworm AS packages"),
     (
         {"requirements.txt": "", "src/pyproject.toml": "project.dependencies = ['a']", "src/a.py": "app = FastAPI()"},
         "install -r src/pyproject.toml",
@@ -152,8 +152,8 @@ REFUSALS = [
     (FLASK | {"index.html": ""}, "app.py would become public"),
     (node(start="live-server") | {"index.html": ""}, "zlayer ship public"),
     ({"Gemfile": ""}, "dockerfile-rails"),
-    ({"api/go.mod": ""}, "name the folder of an app"),
-    ({"package.json": package(workspaces=["*"]), "a/package.json": "{}", "b/package.json": "{}"}, "a, b"),
+    ({"docs/go.mod": ""}, "name the folder of an app"),
+    ({"package.json": package(workspaces=["*"]), "a/package.json": "{}", "b/package.json": "{}"}, "`worker: COMMAND`"),
     (VITE | {"svelte.config.js": "import a from '@sveltejs/adapter-vercel'"}, "adapter-node"),
     (node(build="npm run db", db="prisma migrate deploy"), "migrates the database"),
     (node("mongoose", start="node a") | {"a.js": "process.env.MONGODB_URI"}, "secret set shop.MONGODB_URI"),

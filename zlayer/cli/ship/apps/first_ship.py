@@ -1,9 +1,13 @@
 """The first ship of an app without a Dockerfile: prints the findings, asks for consent, and makes the files."""
 
-from collections.abc import Mapping
+import posixpath
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+import click
 from msgspec.structs import replace
 
 from zlayer import __version__
@@ -12,18 +16,22 @@ from zlayer.cli.ship.address_site import add_address_site
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.new_project import describe_endpoint
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.responses import decode_response
 from zlayer.convert import deployment_name
-from zlayer.convert.apps.deployment_text import write_deployment
-from zlayer.convert.apps.detect import detect_app
+from zlayer.convert.apps.deployment_text import locate_build, write_deployment
 from zlayer.convert.apps.dockerfile_text import DOCKERFILE, write_dockerfile
-from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, App
-from zlayer.convert.apps.report import describe_app
+from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, RELEASE, WEB, App
+from zlayer.convert.apps.layout import Layout, find_layout, read_single
+from zlayer.convert.apps.plan import API, Plan, plan_apps
+from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.report import describe_plan
 from zlayer.convert.apps.values import Values
 from zlayer.convert.apps.variables import PUBLIC
+from zlayer.convert.service_draft import service_name
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.api import DeploymentProgress, NodeView
 from zlayer.model.edge.address_hosts import url_host
@@ -32,13 +40,95 @@ from zlayer.model.editions import INTRODUCED_IN
 _ADD_HOST = "zlayer ship --host NAME"
 
 
-def read_new_app(reading: Reading) -> Source:
-    """Return the app with the files to write. Raises ZlayerError."""
-    folder, client, dialog = AppFolder(reading.file.parent.resolve()), reading.client, reading.dialog
-    if reading.file.name not in folder.project.names:
-        raise InvalidError(f"git ignores {reading.file}, so the image would lack it", fix=f"git init {folder.path}")
-    name, (local, files) = deployment_name(folder.path.name), folder.read_variables()
+def read_new_app(reading: Reading, marker: str) -> Source:
+    """Return the project with the files to write. Raises ZlayerError.
+
+    `reading.file` is the marker of a single app, or the folder of several. `marker`: that of the root's app, if any.
+    """
+    is_single, client = not reading.file.is_dir(), reading.client
+    folder = AppFolder((reading.file.parent if is_single else reading.file).resolve())
+    if marker and marker not in folder.project.names:
+        raise InvalidError(f"git ignores {marker}, so the image would lack it", fix=f"git init {folder.path}")
+    name = deployment_name(folder.path.name)
     deployed = Deployed() if client is None else read_deployed(client, name, "", "")
+    layout = _choose_layout(folder.project, marker, deployed, reading.dialog, is_single=is_single)
+    plan = plan_apps(layout, partial(read_values, folder, name, deployed, reading.dialog))
+    plan = _complete_plan(plan, reading, guards_files=client is None or may_guard_files(deployed))
+    endpoints, remarks = describe_endpoints(reading, plan, name)
+    path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
+    written, remarks = {path: text}, (*describe_plan(plan), *remarks)
+    for planned in plan.apps:
+        written |= make_missing_files(folder, planned.project, planned.app, name)
+        if folder.path / planned.project.folder / DOCKERFILE not in written:
+            remarks += (f"kept      {Path(planned.project.folder, DOCKERFILE)}: delete it to have it written again",)
+    made_from = reading.file if is_single else reading.file / (marker or plan.apps[0].project.folder.partition("/")[0])
+    source = Source(path, text, made_from, remarks, deployed=deployed, files=written, is_guessed=True)
+    return add_secrets(
+        replace(source, may_be_worker=len(plan.apps) == 1 and plan.apps[0].app.may_be_worker), plan.secrets
+    )
+
+
+def may_guard_files(deployed: Deployed) -> bool:
+    """Return whether the cluster knows `disposable`, and no script relies on a deployment without that field."""
+    is_known = deployed.keeps_origins and deployed.view.edition >= INTRODUCED_IN["Service.disposable"]
+    return is_known and (not deployed.is_running or any("disposable" in one for one in deployed.services.values()))
+
+
+def make_missing_files(root: AppFolder, project: Project, app: App, deployment: str) -> dict[Path, str]:
+    """Return the texts of the files for the build of one app, except those that exist."""
+    context = root.open(locate_build(project)[0])
+    inputs = " ".join(f"{key}={value}" for key, value in context.describe_inputs().items())
+    cache_id = service_name(f"zlayer-{deployment}-{project.folder}")
+    secret_files = [posixpath.basename(file) for file in app.runtime.recipe.secrets.values()]
+    texts = {
+        DOCKERFILE: write_dockerfile(app, f"{FIRST_WORDS}{__version__} for {inputs}", project.home, cache_id),
+        IGNORE_FILE: context.write_ignore_file(secret_files, project.excluded),
+        SETTINGS_FILE: app.runtime.settings,
+    }
+    paths = {root.path / project.folder / name: text for name, text in texts.items() if text}
+    return {path: text for path, text in paths.items() if not path.exists()}
+
+
+def _choose_layout(project: Project, marker: str, deployed: Deployed, dialog: Dialog, *, is_single: bool) -> Layout:
+    """Return the apps. A script that ships fresh checkouts to a deployment of an earlier release keeps its layout."""
+
+    def find() -> Layout:
+        if is_single:
+            return read_single(project, marker)
+        return find_layout(project, marker, partial(_choose_folder, dialog))
+
+    if not (marker and deployed.is_running) or any("disposable" in one for one in deployed.services.values()):
+        return find()
+    with suppress(InvalidError):  # an earlier release may have accepted the project
+        if _has_newer_services(layout := find(), deployed):
+            return layout
+    project.is_established = True
+    return read_single(project, marker)
+
+
+def _has_newer_services(layout: Layout, deployed: Deployed) -> bool:
+    """Return whether today's rules have made the deployment, on a cluster that does not know `disposable`."""
+    runtime = layout.parts[0].runtime
+    is_bot = runtime.is_bot and WEB not in deployed.services
+    is_pushed = runtime.push is not None and f"{WEB}-{RELEASE}" in deployed.services
+    return is_bot or is_pushed or (layout.api is not None and API in deployed.services)
+
+
+def _choose_folder(dialog: Dialog, what: str, folders: Sequence[str]) -> str:
+    """--yes is no answer: the wrong app would become public."""
+    if dialog.can_ask:
+        return str(click.prompt(f"Which folder has the {what}?", type=click.Choice(folders), err=True))
+    raise InvalidError(
+        f"several folders may have the {what}: {', '.join(folders)}",
+        fix=f"type zlayer ship at a terminal, which asks, and commit the written files; or: zlayer ship {folders[-1]}",
+    )
+
+
+def read_values(root: AppFolder, deployment: str, deployed: Deployed, dialog: Dialog, folder: str) -> Values:
+    """Return the values for the app in a folder, with the questions about them. Raises SpecError."""
+    local, files = root.read_variables(folder=folder)
+    inherited, root_files = root.read_variables() if folder else ({}, "")
+    files = " and ".join(filter(None, (files, root_files)))
 
     def may_copy(names: list[str]) -> bool:
         public = ", ".join(filter(PUBLIC.fullmatch, names))
@@ -51,46 +141,35 @@ def read_new_app(reading: Reading) -> Source:
         question = "Let the new app, its workers and its migrations change that database?"
         return dialog.can_ask and dialog.agrees(f"{', '.join(names)} in {files} names an existing database. {question}")
 
-    app = detect_app(
-        folder.project, reading.file.name, Values(name, local, deployed.view.secrets, may_copy, may_connect)
-    )
-    guards_files = app.runtime.site is None and (client is None or may_guard_files(deployed))
-    app = replace(
-        app, runtime=replace(app.runtime, port=reading.find_port([app.runtime.port])), guards_files=guards_files
-    )
-    endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
-    remarks += add_address_site(client, endpoints) if client is not None else ()
+    return Values(deployment, local, deployed.view.secrets, may_copy, may_connect, inherited)
+
+
+def _complete_plan(plan: Plan, reading: Reading, *, guards_files: bool) -> Plan:
+    """Add what depends on the server and the options. `--port` is that of the first server."""
+    apps, has_port = [], False
+    for planned in plan.apps:
+        app = planned.app
+        if app.runtime.site is None:
+            port = app.runtime.port if has_port else reading.find_port([app.runtime.port])
+            app, has_port = replace(app, runtime=replace(app.runtime, port=port), guards_files=guards_files), True
+        apps.append(planned._replace(app=app))
+    return plan._replace(apps=apps)
+
+
+def describe_endpoints(reading: Reading, plan: Plan, name: str) -> tuple[list[dict[str, Any]], tuple[str, ...]]:
+    """Return the public endpoints, and remarks. Raises InvalidError, ConflictError."""
+    if not any(WEB in planned.services and planned.paths for planned in plan.apps):
+        return [], ()
+    client, endpoints = reading.client, [describe_endpoint(reading) | {"expose": "public"}]
+    remarks = add_address_site(client, endpoints) if client is not None else ()
     address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
-    if "host" not in endpoints[-1] and {OWN_URL, OWN_HOST} & {
-        *app.variables.env.values(),
-        *app.variables.args.values(),
-    }:
+    variables = (planned.app.variables for planned in plan.apps)
+    values = (value for one in variables for value in (*one.env.values(), *one.args.values()))
+    if "host" not in endpoints[-1] and any(value.startswith((OWN_URL, OWN_HOST)) for value in values):
         if not address:
             raise InvalidError("the app needs its own address, and the server's is unknown", fix=_ADD_HOST)
         endpoints[0]["host"] = address
-    path, text = folder.path / FILE, write_deployment(app, name, endpoints)
-    written = {path: text, **make_missing_files(folder, app)}
-    if folder.path / DOCKERFILE not in written:
-        remarks += (f"kept      {DOCKERFILE}: delete it to have it written again",)
-    source = Source(path, text, reading.file, remarks, deployed=deployed, files=written, is_guessed=True)
-    return add_secrets(replace(source, may_be_worker=app.may_be_worker), app.variables.secrets)
-
-
-def may_guard_files(deployed: Deployed) -> bool:
-    """Return whether the cluster knows `disposable`, and no script relies on a deployment without that field."""
-    is_known = deployed.keeps_origins and deployed.view.edition >= INTRODUCED_IN["Service.disposable"]
-    return is_known and (not deployed.is_running or any("disposable" in one for one in deployed.services.values()))
-
-
-def make_missing_files(folder: AppFolder, app: App) -> dict[Path, str]:
-    """Return the texts of the files for the build, except those that exist."""
-    inputs = " ".join(f"{key}={value}" for key, value in folder.describe_inputs().items())
-    texts = {
-        DOCKERFILE: write_dockerfile(app, f"{FIRST_WORDS}{__version__} for {inputs}"),
-        IGNORE_FILE: folder.write_ignore_file(app.runtime.recipe.secrets.values()),
-        SETTINGS_FILE: app.runtime.settings,
-    }
-    return {folder.path / name: text for name, text in texts.items() if text and not (folder.path / name).exists()}
+    return endpoints, remarks
 
 
 def add_secrets(source: Source, secrets: Mapping[str, str]) -> Source:

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import posixpath
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -36,9 +37,14 @@ class AppFolder:
         self.ignored: list[str] = []
         self.project = Project(self._list_files(), self._read_text, self._find_year)
 
-    def read_variables(self, environment: str = "") -> tuple[dict[str, str], str]:
+    def open(self, folder: str) -> "AppFolder":
+        """Return the folder of an app below this one; this one itself for an empty path."""
+        return AppFolder(self.path / folder) if folder else self
+
+    def read_variables(self, environment: str = "", folder: str = "") -> tuple[dict[str, str], str]:
         """Return the local values for production or an environment, and the names of their files."""
-        files = [name for name in ([f".env.{environment}"] if environment else _ENV_FILES) if self.project.read(name)]
+        names = (posixpath.join(folder, name) for name in ([f".env.{environment}"] if environment else _ENV_FILES))
+        files = [name for name in names if self.project.read(name)]
         values: dict[str, str] = {}
         for file in files:
             pairs = read_dotenv(self.project.read(file), file).items()
@@ -57,8 +63,8 @@ class AppFolder:
             "Procfile": _hash(read("Procfile")),
         }
 
-    def write_ignore_file(self, secret_files: Iterable[str]) -> str:
-        """Return the text of IGNORE_FILE."""
+    def write_ignore_file(self, secret_files: Iterable[str], other_apps: Iterable[str]) -> str:
+        """Return the text of IGNORE_FILE. `other_apps`: their folders."""
         project = self.project
         lines = [*dict.fromkeys(line for file in project.match(r"(^|/)\.gitignore$") for line in self._translate(file))]
         rules = IgnoreRules("\n".join(lines))
@@ -80,8 +86,9 @@ class AppFolder:
             "What the app does not need, or the build makes again": [
                 *(f"**/{name}" for name in _OF_TOOLS),
                 "zlayer.yaml",
-                f"{DOCKERFILE}*",
+                f"**/{DOCKERFILE}*",
             ],
+            "Other apps": [*map(escape, other_apps)],
         }
         return "\n".join("\n".join([f"# {title}", *body, ""]) for title, body in sections.items() if body)
 
@@ -99,7 +106,7 @@ class AppFolder:
                 "./"
             ):
                 anchored = pattern.lstrip("/") if "/" in pattern else f"**/{pattern}"
-                yield "!" * line.startswith("!") + escape(file.removesuffix(".gitignore")) + anchored
+                yield ("!" if line.startswith("!") else "") + escape(file.removesuffix(".gitignore")) + anchored
 
     def _list_files(self) -> list[str]:
         """Walk one level at a time, so that no ignored folder is entered."""
@@ -115,9 +122,8 @@ class AppFolder:
                     }
             if len(files) + len(entries) > _MAX_FILES:
                 raise InvalidError(f"{self.path} has more than {_MAX_FILES} files", fix="list data in .gitignore")
-            ignored = {name[2:] for name in list_ignored(self.path, [f"./{name}" for name in entries])} - {
-                SETTINGS_FILE
-            }
+            ignored = {name[2:] for name in list_ignored(self.path, [f"./{name}" for name in entries])}
+            ignored.discard(SETTINGS_FILE)
             ignored |= {name for name in entries if entries[name] and os.path.lexists(self.path / name / "pyvenv.cfg")}
             self.ignored += sorted(ignored)
             files += [name for name, is_folder in entries.items() if not is_folder and name not in ignored]

@@ -6,13 +6,15 @@ from collections.abc import Collection
 from pathlib import Path
 
 from zlayer.base.files import decode_text
-from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, check_is_new
+from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, Source, check_is_new
 from zlayer.cli.ship.kinds.kind import NewProject, Reading
 from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
 from zlayer.cli.ship.orders import DOCKERFILES
 from zlayer.convert import exposed_ports
+from zlayer.convert.apps.languages import BY_MARKER
 from zlayer.convert.dockerfile import read_stages
 
+_DECLARING_FILES = ("Procfile", "app.json", "render.yaml", "railway.json", "railway.toml", "fly.toml", *BY_MARKER)
 _UNUSED_DOTENV = (
     f".env does not set variables of the container: write them below `env` in {FILE}, and store passwords with "
     "`zlayer secret import`"
@@ -24,19 +26,26 @@ def find_file(_folder: Path, names: Collection[str]) -> str | None:
     return next((name for name in DOCKERFILES if name in names), None)
 
 
-def read(reading: Reading) -> NewProject | None:
+def read(reading: Reading) -> Source | NewProject | None:
     """See `Kind`."""
     file, folder = reading.file, reading.file.absolute().parent
     if not _is_dockerfile(file):
         return None
     check_is_new(file)
     build = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
-    endpoint = describe_endpoint(reading)
-    endpoint |= {"port": reading.find_port(exposed_ports(file.read_bytes())), "expose": "public"}
+    port, remarks = reading.find_port(exposed_ports(file.read_bytes())), tuple[str, ...]()
+    if any((folder / name).is_file() for name in _DECLARING_FILES):
+        from zlayer.cli.ship.apps.own_dockerfile import offer_declared  # slow to import
+
+        if isinstance(offered := offer_declared(reading, port), Source):
+            return offered
+        remarks = offered
+    endpoint = describe_endpoint(reading) | {"port": port, "expose": "public"}
     service = {"image": {"build": build}, "endpoints": [endpoint], KEEP_FILES: True}
     if volumes := _name_volumes(file):
         service["volumes"] = [{"name": name, "target": path} for name, path in volumes.items()]
-    remarks = (_UNUSED_DOTENV,) if (folder / ".env").is_file() else ()
+    if (folder / ".env").is_file():
+        remarks += (_UNUSED_DOTENV,)
     return NewProject(folder=folder, services={SERVICE: service}, remarks=remarks)
 
 

@@ -1,7 +1,9 @@
 """A folder with index.html, which becomes a static site."""
 
+import contextlib
 import os
-from collections.abc import Collection
+import re
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from zlayer.cli.images.folder_image import list_site
@@ -17,6 +19,8 @@ INDEX = "index.html"
 START_PAGES = (INDEX, "index.htm", FALLBACK_PAGE)  # each marks a folder as a site
 # Folders that site generators write, and delete before the next build
 _OUTPUTS = ("dist", "build", "out", "public", "_site", "site", "_build", ".output", "output")
+_CALLS_LOCALHOST = re.compile(rb"""(?<!href=)["'`](https?|wss?)://(localhost|127\.0\.0\.1):\d""")
+_SEARCHED_BYTES = 16 << 20
 _PROJECT_FILES = ("package.json", "composer.json", "Gemfile", "Trunk.toml")
 
 
@@ -33,11 +37,30 @@ def read(reading: Reading) -> Source | NewProject | None:
     project = find_project(site)
     if not (file := project / FILE).exists():
         static, endpoint = describe_site(site, project), describe_endpoint(reading) | {"expose": "public"}
-        return NewProject(folder=project, services={SERVICE: {"static": static, "endpoints": [endpoint]}})
+        return NewProject(
+            folder=project,
+            services={SERVICE: {"static": static, "endpoints": [endpoint]}},
+            remarks=tuple(_check_site(site)),
+        )
     if is_published(site):
         return Source(file, read_text(file), environment=reading.environment, branch=reading.branch)
     fix = f"add a service with `static: {os.path.relpath(site, project)}` to it, then: zlayer ship {file}"
     raise InvalidError(f"{file} exists already, and does not publish {site}", fix=fix)
+
+
+def _check_site(site: Path) -> Iterator[str]:
+    """Yield warnings about what would not work as on a laptop, or as at the site's former host."""
+    if (site / "vercel.json").is_file():
+        yield f"warning: vercel.json has no effect. Try: write its headers and redirects in {FILE}"
+    left_bytes = _SEARCHED_BYTES
+    for name in (entry.name for entry in list_site(site) if entry.name.endswith((".js", ".mjs", ".html"))):
+        with contextlib.suppress(OSError), (site / name).open("rb") as file:
+            left_bytes -= len(content := file.read(left_bytes))
+            if _CALLS_LOCALHOST.search(content):
+                yield f"warning: {name} may call localhost, which is each visitor's own machine"
+                return
+        if not left_bytes:
+            return
 
 
 def is_published(site: Path) -> bool:

@@ -35,9 +35,9 @@ def plan_keeping(source: Source, risks: Sequence[FilesAtRisk]) -> dict[Path, str
     steps = [remedy.build_step for remedy in remedies if remedy.build_step]
     if not steps:
         return {source.path: text}
-    path = source.folder / WRITTEN_DOCKERFILE
-    builds = (spec.services[risk.service].image.build for risk in risks if any(one.build_step for one in risk.remedies))
-    if not path.is_file() or any(build is None or build.file != WRITTEN_DOCKERFILE for build in builds):
+    builds = [spec.services[risk.service].image.build for risk in risks if any(one.build_step for one in risk.remedies)]
+    paths = {source.folder / build.context / (build.file or "") for build in builds if build is not None}
+    if None in builds or len(paths) != 1 or (path := paths.pop()).name != WRITTEN_DOCKERFILE or not path.is_file():
         return {}
     dockerfile = read_text(path).replace("\r\n", "\n")
     return (

@@ -47,11 +47,14 @@ def change_port(text: str, service: str, old: int, new: int) -> str:
 
 
 def remove_endpoints(text: str, service: str) -> str:
-    """Make a service a worker."""
+    """Make a service a worker, of which two replicas never run together."""
     if (block := _find_service(text, service)) is None:
         return text
     endpoints = re.compile(rf"(?m)^{block.indent}endpoints:.*\n(?:{block.indent}[ -].*\n)*")
-    return text[: block.start] + endpoints.sub("", text[block.start : block.end]) + text[block.end :]
+    body = text[block.start : block.end]
+    has_update = re.search(rf"(?m)^{block.indent}update:", body)
+    update = "" if has_update else f"{block.indent}update: {{strategy: recreate}}\n"
+    return text[: block.start] + endpoints.sub(update, body) + text[block.end :]
 
 
 def append_build_steps(dockerfile: str, steps: Sequence[str]) -> str:

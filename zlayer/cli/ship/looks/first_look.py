@@ -18,6 +18,7 @@ from zlayer.cli.ship.looks.ports_core import LAST_S, NO_PORT_S, OTHER_PORT_S, Fi
 from zlayer.client.api_client import ApiClient, ApiError, service_path
 from zlayer.client.deploy import is_decided
 from zlayer.client.watch import watch_deployment
+from zlayer.convert.apps.deployment_text import RECREATE
 from zlayer.errors import DeployFailedError, TimedOutError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView
 from zlayer.model.deployment import Service
@@ -129,7 +130,8 @@ class FirstLook:
             text = edits_core.remove_endpoints(source.text, service.name)
             self._offer(source, text, f"{what}. Is it a worker, such as a bot?", f"{service.name} is a worker")
             if not self._dialog.can_ask:
-                fix = f"if it is a worker, delete `endpoints` of {service.name} in {file}, and ship again"
+                fix = f"if it is a worker, delete `endpoints` of {service.name} in {file}, add `{RECREATE}`"
+                fix += ", and ship again"
                 raise DeployFailedError(what, fix=f"{fix}; else let it listen on $PORT")
 
     def _offer(self, source: Source, text: str, question: str, what: str) -> None:

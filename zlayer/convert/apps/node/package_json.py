@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from zlayer.convert.apps.project import find
+from zlayer.convert.apps.project import Project, find
 
 FILE = "package.json"
 
@@ -13,6 +13,7 @@ FILE = "package.json"
 class Package(msgspec.Struct, rename="camel"):
     """The fields that decide how an app is built and started."""
 
+    name: Any = ""
     main: Any = ""
     homepage: str = ""
     scripts: dict[str, Any] = {}
@@ -20,6 +21,7 @@ class Package(msgspec.Struct, rename="camel"):
     dev_dependencies: dict[str, str] = {}
     engines: dict[str, str] | list[str] = {}
     package_manager: str = ""
+    dev_engines: Any = None
     workspaces: Any = None
 
     @property
@@ -42,6 +44,20 @@ class Package(msgspec.Struct, rename="camel"):
         """The scripts that run after an installation."""
         return [name for name in ("postinstall", "prepare") if name in self.scripts]
 
+    def find_major(self, name: str) -> int | None:
+        """Return the major version that the file names for a package; None: it names none, as with `latest`."""
+        major = find(r"^[\^~=v ]*(\d{1,4})\b", self.versions.get(name, ""))
+        return int(major) if major else None
+
+    def find_manager(self) -> tuple[str, str]:
+        """Return the name and the version of the package manager that the file demands, or nothing."""
+        name, _, version = self.package_manager.partition("+")[0].partition("@")
+        wished = self.dev_engines.get("packageManager") if isinstance(self.dev_engines, dict) else None
+        wished = wished[0] if isinstance(wished, list) and wished else wished
+        if name or not isinstance(wished, dict):
+            return name, version.lstrip("^~")
+        return str(wished.get("name", "")), find(r"(\d+(?:\.\d+){0,2})", str(wished.get("version", "")))
+
     def find_engine(self, name: str) -> str:
         """Return the range of a program's versions, or nothing."""
         return self.engines.get(name, "") if isinstance(self.engines, dict) else ""
@@ -55,3 +71,29 @@ class Package(msgspec.Struct, rename="camel"):
             called = (hook + name for name in names for hook in ("pre", "", "post"))
             lines += [str(left.pop(name))[:4000] for name in called if name in left]
         return "\n".join(lines)
+
+
+def is_workspace(project: Project) -> bool:
+    """Return whether the project installs the packages in its folders together. Raises InvalidError."""
+    is_declared = (
+        re.search(r"(?m)^packages:", project.read("pnpm-workspace.yaml")) or project.decode(FILE, Package).workspaces
+    )
+    return bool(is_declared and project.root.match(r"/package\.json$"))
+
+
+def list_local_packages(project: Project, package: Package) -> dict[str, Package]:
+    """Return the packages of the workspace that a member needs, by folder, each after those that it needs itself."""
+    files = project.root.match(r"/package\.json$") if project.is_member else []
+    members = ((file.removesuffix(f"/{FILE}"), project.root.decode(file, Package)) for file in files)
+    unvisited = {str(member.name): (folder, member) for folder, member in members if folder != project.folder}
+    ordered: dict[str, Package] = {}
+
+    def visit(user: Package) -> None:
+        for name in user.versions:
+            if name in unvisited:
+                folder, member = unvisited.pop(name)
+                visit(member)
+                ordered[folder] = member
+
+    visit(package)
+    return ordered

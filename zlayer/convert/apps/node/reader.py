@@ -1,47 +1,62 @@
 """How an app for Node.js is installed, built and started."""
 
+import posixpath
 import re
+from collections.abc import Iterator, Set
 
 from msgspec.structs import replace
 
+from zlayer.convert.apps.bots import find_bot, run_as_bot
 from zlayer.convert.apps.findings import WEB, Declared, Runtime
-from zlayer.convert.apps.node.frameworks import VARIABLES, find_framework
-from zlayer.convert.apps.node.package_json import FILE, Package
+from zlayer.convert.apps.languages import BY_MARKER
+from zlayer.convert.apps.node.frameworks import VARIABLES, check_version, find_framework
+from zlayer.convert.apps.node.package_json import FILE, Package, list_local_packages
 from zlayer.convert.apps.node.recipe import write_recipe
-from zlayer.convert.apps.node.start import check_site, describe_site, find_port, find_start
-from zlayer.convert.apps.node.tables import find_release
+from zlayer.convert.apps.node.start import LISTENS, check_site, describe_site, find_port, find_start
+from zlayer.convert.apps.node.tables import find_tables
 from zlayer.convert.apps.node.tools import choose_manager, find_major
 from zlayer.convert.apps.project import Project
-from zlayer.errors import InvalidError
 
 _VERSION = "NODE_VERSION"
+# An app may import these although only another package, or the package.json of a folder, names them
+_IMPORTED = (
+    r"""(?:from|require\() *["'](pg|postgres|mysql2|ioredis|redis|mongoose|mongodb|puppeteer)(?:/promise)?["']"""
+)
 
 
 def read(project: Project, declared: Declared) -> Runtime:
     """Return how the app is built and started. Raises InvalidError."""
-    package = project.decode(FILE, Package)
-    providers = project.search(r'provider *= *"(\w+)"', r"\.prisma$")
-    packages = {*package.versions, *(f"prisma:{match[1]}" for _, match in providers)}
-    framework, members = find_framework(packages), _list_members(project, package)
-    major, origin = find_major(project, package, declared.env)
-    manager = choose_manager(project, package)
-    recipe = write_recipe(project, package, manager, major, is_workspace=bool(members))
-    start = find_start(project, declared, package, framework, manager.run)
-    if members and not start.site and not start.processes:
-        fix = "write the command of one app in a file called Procfile, such as `web: cd FOLDER && npm start`"
-        raise InvalidError(f"the workspace has no `start` script, and several packages: {', '.join(members)}", fix=fix)
+    package, top = project.decode(FILE, Package), project.root if project.is_member else project
+    framework, top_package = find_framework(package.versions), top.decode(FILE, Package)
+    local = list_local_packages(project, package)
+    _load_local_code(project, local.keys())
+    packages = {
+        *package.versions,
+        *(name for one in local.values() for name in one.versions),
+        *_search_packages(project),
+    }
+    manager, bot = choose_manager(top, top_package), find_bot(project, packages)
+    major, origin = find_major(top, top_package, declared.env, manager.lock)
+    recipe = write_recipe(project, package, manager, major)
+    start = find_start(project, declared, package, framework, manager.run, bot)
+    listens = bool(project.locate(LISTENS))
+    processes = run_as_bot(start.processes, has_port=listens or bool(framework.server)) if bot else start.processes
     runtime = Runtime(
         title=f"{framework.title} on Node.js {major} ({origin})",
         packages=packages,
         recipe=recipe,
-        port=find_port(project, package, start.processes),
-        processes=start.processes,
+        port=find_port(project, package, processes),
+        processes=processes,
         env={name: value for name, value in declared.env.items() if name != _VERSION},
         wanted=declared.wanted - {_VERSION},
         storage=declared.storage,
         is_bundled=bool(package.build_script),
         has_web_framework=bool(framework.package),
-        warnings=(*manager.warnings, *start.warnings),
+        is_front_end=bool(start.site) or (framework.renders_pages and bool(framework.server)),
+        is_bot=bool(bot),
+        listens=listens,
+        commands=package.expand("\n".join([*(one.command for one in processes.values()), *recipe.build])),
+        warnings=(*manager.warnings, *start.warnings, *check_version(framework, package.find_major(framework.package))),
     )
     if not start.site:
         return _complete_server(project, package, runtime)
@@ -49,10 +64,19 @@ def read(project: Project, declared: Declared) -> Runtime:
     return replace(runtime, site=site, warnings=(*runtime.warnings, *check_site(project)))
 
 
-def _list_members(project: Project, package: Package) -> list[str]:
-    if not (re.search(r"(?m)^packages:", project.read("pnpm-workspace.yaml")) or package.workspaces):
-        return []
-    return [name.removesuffix(f"/{FILE}") for name in project.match(r"/package\.json$")]
+def _load_local_code(project: Project, folders: Set[str]) -> None:
+    """Let searches include the packages of the workspace that the app imports: they may read its variables."""
+    for folder in folders:
+        member = project.root.within(folder, is_member=True)
+        member.load_code(BY_MARKER[FILE].code)
+        prefix = posixpath.relpath(folder, project.folder)
+        project.code |= {f"{prefix}/{name}": text for name, text in member.code.items()}
+
+
+def _search_packages(project: Project) -> Iterator[str]:
+    yield from (f"prisma:{match[1]}" for _, match in project.search(r'provider *= *"(\w+)"', r"\.prisma$"))
+    if not project.is_established:
+        yield from (match[1] for _, match in project.search(_IMPORTED))
 
 
 def _complete_server(project: Project, package: Package, runtime: Runtime) -> Runtime:
@@ -61,7 +85,16 @@ def _complete_server(project: Project, package: Package, runtime: Runtime) -> Ru
     if re.search(r"--env-file[= ]\.env\b|env-cmd", commands) or project.locate(r"loadEnvFile\("):
         recipe = replace(recipe, build=(*recipe.build, "touch .env"))  # these readers fail without the file
     for name, variables in VARIABLES.items():
-        if name in runtime.packages and WEB in runtime.processes:
+        if name in package.versions and WEB in runtime.processes:
             env |= variables
-    processes, warnings = find_release(project, runtime.packages, runtime.processes)
-    return replace(runtime, recipe=recipe, env=env, processes=processes, warnings=(*runtime.warnings, *warnings))
+    tables = find_tables(project, package, runtime.processes)
+    warnings = [*runtime.warnings, *tables.warnings]
+    if tool := min(({"prisma", "drizzle-kit"} & runtime.packages) - package.versions.keys(), default=""):
+        warnings.append(f"{tool} is in another package of the workspace, so nothing creates tables. Try: add `release`")
+    if "playwright" in package.dependencies:
+        warnings.append(
+            "Playwright gets no browser. Try: install Debian's chromium in zlayer.Dockerfile, and name its path"
+        )
+    return replace(
+        runtime, recipe=recipe, env=env, processes=tables.processes, push=tables.push, warnings=tuple(warnings)
+    )

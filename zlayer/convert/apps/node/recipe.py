@@ -1,13 +1,27 @@
 """How the packages of an app for Node.js are installed, and how it is built."""
 
+import posixpath
 import re
+from collections.abc import Iterator
 
 from zlayer.convert.apps.findings import COPY, Recipe
-from zlayer.convert.apps.node.package_json import FILE, Package
-from zlayer.convert.apps.node.tools import Manager
-from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.node.package_json import FILE, Package, is_workspace, list_local_packages
+from zlayer.convert.apps.node.tables import list_generators
+from zlayer.convert.apps.node.tools import Manager, name_images
+from zlayer.convert.apps.project import Project, check_plain
 from zlayer.errors import InvalidError
 
+_CACHE = "/var/cache/packages"  # the builder keeps this folder between builds
+_CACHE_VARIABLES = {
+    "npm": f"npm_config_cache={_CACHE}/npm",
+    "pnpm": f"npm_config_store_dir={_CACHE}/pnpm pnpm_config_store_dir={_CACHE}/pnpm",  # pnpm 11 renamed it
+    "yarn": f"YARN_CACHE_FOLDER={_CACHE}/yarn YARN_GLOBAL_FOLDER={_CACHE}/berry",
+    "bun": f"BUN_INSTALL_CACHE_DIR={_CACHE}/bun",
+}
+_IMAGE_VARIABLES = {
+    "next": "NEXT_TELEMETRY_DISABLED=1",
+    "puppeteer": "PUPPETEER_SKIP_DOWNLOAD=1 PUPPETEER_EXECUTABLE_PATH=/usr/bin/chromium",
+}
 _SETTINGS_FILES = (".npmrc", ".yarnrc", ".yarnrc.yml", "pnpm-workspace.yaml", "bunfig.toml")
 _SKIPPED_HOOKS = {"husky": "HUSKY=0", "cypress": "CYPRESS_INSTALL_BINARY=0"}  # what only a laptop needs, by package
 _FOR_GIT = re.compile(r"[^&;]*(husky|git-hooks|lefthook|git config)[^&;]*")
@@ -16,38 +30,54 @@ _MIGRATES = re.compile(r"prisma (migrate|db push)|drizzle-kit (migrate|push)|db:
 _WITH_WEBPACK = ("react-scripts", "webpack", "@vue/cli-service")  # before 5, each hashes by MD4, which OpenSSL 3 lacks
 
 
-def write_recipe(project: Project, package: Package, manager: Manager, major: int, *, is_workspace: bool) -> Recipe:
+def write_recipe(project: Project, package: Package, manager: Manager, major: int) -> Recipe:
     """Return how the image is built. Raises InvalidError."""
-    needs_source = is_workspace or _needs_source(package, major)
-    later_hooks = [] if needs_source else package.install_hooks  # these run after the source is copied
-    command, secrets = _write_command(project, package, manager, later_hooks), {}
-    files = project.select(FILE, manager.lock, *_SETTINGS_FILES)
-    if re.search(r"_(auth\w*|password) *=", project.read(".npmrc")):
-        secrets["npmrc"], files = ".npmrc", [name for name in files if name != ".npmrc"]
-        command = f"--mount=type=secret,id=npmrc,target=/home/node/.npmrc,uid=1000 {command}"
-    folders = [f"{COPY} {name} {name}" for name in (".yarn", "patches") if project.match(f"^{re.escape(name)}/")]
-    variables = "PATH=/app/node_modules/.bin:$PATH npm_config_script_shell=/bin/bash npm_config_update_notifier=false"
-    if "next" in package.versions:
-        variables += " NEXT_TELEMETRY_DISABLED=1"
-    if _is_new_yarn(manager):
-        variables += " YARN_NODE_LINKER=node-modules"
-    caches = "~/.npm ~/.cache" if manager.name == "npm" else f"~/.npm ~/.cache ~/.local ~/.{manager.name}"
+    top = project.root if project.is_member else project  # the folder in which the packages are installed
+    installed = top.decode(FILE, Package)
+    needs_source = is_workspace(top) or _needs_source(installed, major)
+    later_hooks = [] if needs_source else installed.install_hooks  # these run after the source is copied
+    files, secrets = top.select(FILE, manager.lock, *_SETTINGS_FILES), {}
+    mounts = [f"--mount=type=cache,target={_CACHE},uid=1000,gid=1000"]
+    if re.search(r"_(auth\w*|password) *=", top.read(".npmrc")):
+        secrets["npmrc"], files = posixpath.join(top.folder, ".npmrc"), [name for name in files if name != ".npmrc"]
+        mounts.append("--mount=type=secret,id=npmrc,target=/home/node/.npmrc,uid=1000")
+    folders = [f"{COPY} {name} {name}" for name in (".yarn", "patches") if top.match(f"^{re.escape(name)}/")]
+    command = f"export {_CACHE_VARIABLES[manager.name]} && {_write_command(top, installed, manager, later_hooks)}"
     tool = "@yarnpkg/cli-dist" if _is_new_yarn(manager) else manager.name
+    base, full_base = name_images(major)
+    build = _write_build(project, package, manager, major, later_hooks)
+    if installed.dev_engines or package.dev_engines:  # npm refuses to run where that field names another manager
+        drops = (
+            f"(cd {folder} && npm pkg delete --force devEngines)" for folder in dict.fromkeys(("/app", project.home))
+        )
+        build = (*drops, *build)
     return Recipe(
-        base=f"node:{major}-slim",
+        base=base,
+        full_base=full_base,
         setup=() if tool == "npm" else (f"RUN npm install --global --force {tool}@{manager.version} && rm -rf ~/.npm",),
-        install=(
+        env=(
             "# bash passes the stop signal on to the server, which sh does not",
-            f"ENV {variables}",
-            "",
+            f"ENV {' '.join(_list_variables(project, package, manager))}",
+        ),
+        install=(
             "# Also the packages for development, which builds and migrations need",
             *([f"{COPY} . ./"] if needs_source else [f"{COPY} {' '.join(files)} ./", *folders]),
-            f"RUN {command} && rm -rf {caches}",
-            "ENV NODE_ENV=production",
+            f"RUN {' '.join(mounts)} \\\n    {command}",
         ),
-        build=_write_build(package, manager, major, later_hooks),
+        installed="/app",
+        after_install=("ENV NODE_ENV=production",),
+        build=build,
+        build_cache=f"{project.home}/.next/cache" if "next" in package.versions and package.build_script else "",
         secrets=secrets,
     )
+
+
+def _list_variables(project: Project, package: Package, manager: Manager) -> Iterator[str]:
+    programs = (f"{folder}/node_modules/.bin" for folder in dict.fromkeys((project.home, "/app")))
+    yield f"PATH={':'.join(programs)}:$PATH npm_config_script_shell=/bin/bash npm_config_update_notifier=false"
+    yield from (variables for name, variables in _IMAGE_VARIABLES.items() if name in package.versions)
+    if _is_new_yarn(manager):
+        yield "YARN_NODE_LINKER=node-modules"
 
 
 def _is_new_yarn(manager: Manager) -> bool:
@@ -79,31 +109,39 @@ def _write_command(project: Project, package: Package, manager: Manager, later_h
         if manager.name == "yarn":
             words.append("--ignore-engines")  # the image has the newest release of its major version
     if later_hooks:
-        words.insert(0, f"npm pkg delete {' '.join(f'scripts.{name}' for name in later_hooks)} &&")
+        force = "--force " if package.dev_engines else ""
+        words.insert(0, f"npm pkg delete {force}{' '.join(f'scripts.{name}' for name in later_hooks)} &&")
     return " ".join(words)
 
 
-def _write_build(package: Package, manager: Manager, major: int, hooks: list[str]) -> tuple[str, ...]:
+def _write_build(project: Project, package: Package, manager: Manager, major: int, hooks: list[str]) -> tuple[str, ...]:
     versions = package.versions
     steps = [
         f"HUSKY=0 {manager.run} {name}" for name in hooks if not _FOR_GIT.fullmatch(str(package.scripts[name])[:500])
     ]
-    if "prisma" in versions:
-        steps.append("prisma generate")
+    for folder, member in list_local_packages(project, package).items():
+        commands = [
+            *list_generators(member),
+            *([f"{manager.run} {member.build_script}"] if member.build_script else []),
+        ]
+        if commands:
+            path = check_plain(f"/app/{folder}", folder)
+            steps.append(f"(cd {path} && PATH=$PWD/node_modules/.bin:$PATH && {' && '.join(commands)})")
+    steps += list_generators(package)
     if package.build_script:
         words = [manager.run, package.build_script]
         if "react-scripts" in versions and package.homepage:
             words.insert(0, "PUBLIC_URL=/")
         if major > 16 and any(re.match(r"\D?[1-4]\.", versions.get(name, "")) for name in _WITH_WEBPACK):
             words.insert(0, "NODE_OPTIONS=--openssl-legacy-provider")
-        steps += [" ".join(words), f"rm -rf node_modules/.cache{' .next/cache' if 'next' in versions else ''}"]
-    commands = package.expand("\n".join(steps))
-    if step := _MIGRATES.search(commands):
+        steps += [" ".join(words), "rm -rf node_modules/.cache"]
+    lines = package.expand("\n".join(step for step in steps if not step.startswith("(cd ")))
+    if step := _MIGRATES.search(lines):
         raise InvalidError(
             f"the build script in {FILE} migrates the database: {step[0]}",
             why="a build cannot reach the database",
             fix="move that step into a file called Procfile, as `release: COMMAND`",
         )
-    if _INSTALLS.search(commands):  # with NODE_ENV=production, that installation would leave out the bundler
+    if _INSTALLS.search(lines):  # with NODE_ENV=production, that installation would leave out the bundler
         steps.insert(0, "export npm_config_include=dev YARN_PRODUCTION=false")
     return tuple(steps)

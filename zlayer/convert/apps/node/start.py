@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from zlayer.convert.apps.findings import (
+    RELEASE,
     WEB,
     Declared,
     Processes,
@@ -26,7 +27,7 @@ _DEVELOPMENT = re.compile(
     r"|(?<![./-])(vite|next|nuxt)( +(dev|serve|preview|-)| *($|[&\"])))",
     re.MULTILINE,
 )
-_LISTENS = r"\.listen\(|\bserve\("
+LISTENS = r"\.listen\(|\bserve\("
 _OTHER_ADAPTER = r"""["'](@sveltejs/adapter-(?!node|static)\w+|@astrojs/(?:vercel|netlify|cloudflare))"""
 _STARTS_SERVER = r"\b(app|server)\.listen\(|\.listen\([ {]*(\d|port|PORT|process)|\bexpress\(\)"
 _HASHED_FOLDERS = {"vite": "assets", "astro": "_astro", "next": "_next/static"}  # by framework
@@ -40,8 +41,13 @@ class Start(NamedTuple):
     warnings: tuple[str, ...]
 
 
-def find_start(project: Project, declared: Declared, package: Package, framework: Framework, run: str) -> Start:
-    """Return the processes or the site. `run`: the command that runs scripts. Raises InvalidError."""
+def find_start(
+    project: Project, declared: Declared, package: Package, framework: Framework, run: str, bot: str
+) -> Start:
+    """Return the processes or the site. `run`: the command that runs scripts. `bot`: see `find_bot`.
+
+    Raises InvalidError.
+    """
     processes, site, warnings = _run_by(run, declared.processes, package), declared.site, []
     if _is_for_development(project, package, command_of(processes, WEB)):
         warnings.append(describe_development_server(processes[WEB]))
@@ -54,6 +60,8 @@ def find_start(project: Project, declared: Declared, package: Package, framework
             processes = with_process(processes, WEB, command, origin)
         if WEB not in processes and package.build_script and framework.site:
             site = _find_output(project, framework)
+        elif not processes.keys() - {RELEASE} and not framework.package and (file := _find_main(project, package, bot)):
+            processes = with_process(processes, WEB, _run_file(file, run), file)
     return Start(processes, site, tuple(warnings))
 
 
@@ -83,7 +91,7 @@ def check_site(project: Project) -> Iterator[str]:
 def find_port(project: Project, package: Package, processes: Processes) -> int:
     """Return the port that the command or the code names, or the usual one."""
     commands = package.expand(command_of(processes, WEB))
-    listening = project.code.get(project.locate(_LISTENS), "")
+    listening = project.code.get(project.locate(LISTENS), "")
     literal = find(r"(?:\.listen\(\s*(?:\{\s*port: *)?|\b(?:port|PORT)(?:: number)? *= *)(\d{2,5})\b", listening)
     return int(find(r"(?:--port[ =]|-[pl] |\bPORT=)(\d{2,5})\b", commands) or literal or 3000)
 
@@ -124,9 +132,19 @@ def _list_commands(project: Project, package: Package, framework: Framework, run
             yield f"{run} {name}", FILE
     if package.build_script:
         yield framework.server, framework.package
-    main = project.locate(_LISTENS, rf"^({re.escape(str(package.main))}|(src/)?(server|index|app|main)\.[cm]?[jt]s)$")
+    main = project.locate(LISTENS, rf"^({re.escape(str(package.main))}|(src/)?(server|index|app|main)\.[cm]?[jt]s)$")
     if main and (run == "bun run" or not main.endswith("ts")):
-        yield f"{'bun' if run == 'bun run' else 'node'} {check_plain(main, FILE)}", main
+        yield _run_file(main, run), main
+
+
+def _find_main(project: Project, package: Package, bot: str) -> str:
+    """Return the script of a program that shows no server. Its first start shows whether it listens on a port."""
+    scripts = (name for name in (str(package.main).removeprefix("./"), bot) if re.search(r"\.[cm]?js$", name))
+    return next((name for name in scripts if name in project.code), "")
+
+
+def _run_file(file: str, run: str) -> str:
+    return f"{'bun' if run == 'bun run' else 'node'} {check_plain(file, FILE)}"
 
 
 def _find_output(project: Project, framework: Framework) -> str:

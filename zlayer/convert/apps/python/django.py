@@ -18,6 +18,7 @@ from zlayer.errors import InvalidError
 _MODULE = "DJANGO_SETTINGS_MODULE"
 _READS_URL = r"DATABASE_URL|dj_database_url|env\.(dj_)?db|django_(on_)?heroku"
 _READS_KEY = r"""^ *SECRET_KEY *= *[\w.]+[(\[]\s*["']([A-Z][A-Z_]+)["']"""
+_NAMES_SETTINGS = re.compile("--settings|SETTINGS_MODULE")
 _PREPARES = re.compile(r"[^;]*manage\.py (migrate|collectstatic)[^;]*")
 _BACKENDS = (("postgres", "postg", "postgresql"), ("mysql", "mysql", "mysql"))  # engine, a part of each name, backend
 
@@ -30,6 +31,7 @@ class Django(NamedTuple):
     storage: Storage
     settings: str
     build: tuple[str, ...]
+    warnings: tuple[str, ...]
 
 
 class _Database(NamedTuple):
@@ -45,6 +47,7 @@ def read_django(
     if not (manage := project.locate("django", r"(^|/)manage\.py$")):
         return None
     root = posixpath.dirname(check_plain(manage, manage))
+    processes, warnings = _without_other_settings(project, processes)
     module = _find_settings(project, declared.env.get(_MODULE, ""), processes, root)
     processes = _with_migration(project, _with_server(project, requirements.packages, processes, root), manage)
     key = project.find(_READS_KEY) or "SECRET_KEY"
@@ -58,7 +61,26 @@ def read_django(
     if project.locate(r"""["']SIGNING_KEY["']: *(settings\.)?SECRET_KEY"""):
         settings += django_settings.JWT
     build = (f"python {manage} collectstatic --noinput",) if project.locate(r"django\.contrib\.staticfiles") else ()
-    return Django(Server("Django", root, processes), env, storage, settings, build)
+    return Django(Server("Django", root, processes), env, storage, settings, build, warnings)
+
+
+def _without_other_settings(project: Project, processes: Processes) -> tuple[Processes, tuple[str, ...]]:
+    """Drop the commands that would turn the settings for production off, and for which Django has a usual one."""
+    dropped = [
+        name for name in (WEB, RELEASE) if name in processes and _names_settings(project, processes[name].command)
+    ]
+    warnings = tuple(
+        f"`{processes[name].command}` ({processes[name].origin}) is not used: it names other settings than those for "
+        "production. Try: remove that from it, if it has further steps"
+        for name in dropped
+    )
+    if project.is_established:
+        return processes, tuple(warning.replace("is not used: it names", "names") for warning in warnings)
+    return {name: process for name, process in processes.items() if name not in dropped}, warnings
+
+
+def _names_settings(project: Project, command: str) -> bool:
+    return _NAMES_SETTINGS.search(project.with_scripts(command)) is not None
 
 
 def _with_server(project: Project, packages: Set[str], processes: Processes, root: str) -> Processes:
@@ -89,7 +111,11 @@ def _find_settings(project: Project, declared: str, processes: Processes, root: 
     named = r"""DJANGO_SETTINGS_MODULE["'],\s*["']([\w.]+)"""
     module = declared or project.find(named, r"wsgi\.py$") or project.find(named)
     module = module or project.locate("^INSTALLED_APPS").removeprefix(f"{root}/")[:-3].replace("/", ".")
-    in_commands = (one.origin for one in processes.values() if re.search("--settings|SETTINGS_MODULE", one.command))
+    in_commands = (
+        one.origin
+        for one in processes.values()
+        if _NAMES_SETTINGS.search(one.command if project.is_established else project.with_scripts(one.command))
+    )
     forced = project.locate(r"""DJANGO_SETTINGS_MODULE["']\] *=[^=]""", r"(sgi|manage)\.py$") or next(in_commands, "")
     if forced or not all(part.isidentifier() for part in module.split(".")):
         raise InvalidError(
@@ -110,7 +136,7 @@ def _find_database(project: Project, requirements: Requirements, storage: Storag
         why = "only the database `default` is replaced by a new one"
         raise InvalidError(f"{file} has the address of an existing database", why=why, fix="read it from a variable")
     for engine, mark, backend in _BACKENDS:
-        driver = find_driver(requirements.packages, engine)
+        driver = find_driver(project, requirements.packages, engine)
         if driver and project.locate(rf"backends\.{mark}|(DB|SQL)_ENGINE|{_READS_URL}"):
             settings = django_settings.SERVER.format(mark=mark, backend=backend)
             return _Database(storage.with_database(engine, driver), refer_to_database(engine), settings)

@@ -13,6 +13,7 @@ _SERVERS = {  # by the class of the app
     **dict.fromkeys(("FastAPI", "Litestar", "Starlette", "Quart"), _UVICORN),
     **dict.fromkeys(("Flask", "Bottle"), _GUNICORN),
 }
+_SCRIPTS = ("main.py", "bot.py")
 _STREAMLIT = "--server.port $PORT --server.headless true --client.showErrorDetails false"
 _DEVELOPMENT = re.compile(r"manage\.py runserver|\bflask\b[^&;\n]* run\b|fastapi dev")
 
@@ -60,6 +61,11 @@ def find_server(project: Project, packages: Collection[str], processes: Processe
         command = f"streamlit run {shlex.quote(page)} {_STREAMLIT}"
         return Server("Streamlit", "", with_process(processes, WEB, command, page))
     return Server("", "", processes)
+
+
+def find_script(project: Project, bot: str) -> str:
+    """Return the file that starts a program without a web framework, or nothing. `bot`: see `find_bot`."""
+    return next(iter(project.select(*_SCRIPTS, bot)), "")
 
 
 def _create_tables(project: Project, main: str) -> str:

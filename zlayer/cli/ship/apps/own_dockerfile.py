@@ -1,0 +1,75 @@
+"""The first ship of an app with a Dockerfile: offers the workers and the data that its other files declare."""
+
+import secrets
+from collections.abc import Iterator
+
+from zlayer.base.files import decode_text
+from zlayer.cli.ship.apps.first_ship import add_secrets, describe_endpoints, read_values
+from zlayer.cli.ship.apps.folder import AppFolder
+from zlayer.cli.ship.deployed import Deployed, read_deployed
+from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.convert import deployment_name
+from zlayer.convert.apps.deployment_text import write_deployment
+from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
+from zlayer.convert.apps.layout import Layout, Part
+from zlayer.convert.apps.own_image import list_keys, read_own_image
+from zlayer.convert.apps.plan import Plan, plan_apps
+from zlayer.convert.apps.report import describe_plan
+from zlayer.convert.apps.storage import ENGINES
+from zlayer.convert.apps.values import Values
+from zlayer.convert.apps.variables import name_secret
+from zlayer.convert.dockerfile import read_stages
+from zlayer.errors import InvalidError, SpecError
+
+
+def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
+    """Return the project with all that it declares, if a user at a terminal wants that; else warnings that name what is
+    unused. Raises ZlayerError."""
+    file, client, dialog = reading.file, reading.client, reading.dialog
+    stages = read_stages(decode_text(file.read_bytes(), errors="replace"))
+    try:
+        folder = AppFolder(file.absolute().parent.resolve())
+        runtime = read_own_image(folder.project, file.name, stages, port)
+        name, layout = deployment_name(folder.path.name), Layout(Part(folder.project, "", runtime))
+        unasked = plan_apps(layout, lambda _: Values(name, {}, (), lambda _: False, lambda _: False))
+    except (InvalidError, SpecError) as exc:  # the Dockerfile alone is enough for one service
+        return (f"warning: only {file.name} is used: {exc.what}",)
+    if not (declared := ", ".join(_list_declared(unasked, file.name))):
+        return ()
+    deployed = Deployed() if client is None else read_deployed(client, name, "", "")
+    if not dialog.can_ask:
+        return (f"warning: not deployed: {declared}. Try: add them to {FILE}, or remove it and ship at a terminal",)
+    if not dialog.is_plan and not dialog.agrees(f"The project also declares {declared}. Add them?"):
+        return ()
+    values = read_values(folder, name, deployed, dialog, "")
+    keys = {
+        name_secret(name, key): value for key, value in list_keys(folder.project, runtime, secrets.token_bytes).items()
+    }
+    keys = {secret: value for secret, value in keys.items() if secret not in values.stored}
+    plan = plan_apps(layout, lambda _: values._replace(stored=(*values.stored, *keys)))
+    endpoints, remarks = describe_endpoints(reading, plan, name)
+    path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
+    remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
+    source = Source(path, text, file, remarks, deployed=deployed, files={path: text})
+    return add_secrets(source, {**plan.secrets, **keys})
+
+
+def _list_declared(plan: Plan, dockerfile: str) -> Iterator[str]:
+    """Yield what the single service of a Dockerfile lacks, each with its source."""
+    app = plan.apps[0].app
+    for name, process in app.runtime.processes.items():
+        if name != WEB:
+            yield f"{'the command' if name == RELEASE else 'the process'} {name} ({process.origin})"
+    for database in plan.databases.values():
+        yield f"{ENGINES[database.engine].title} ({database.origin})"
+    yield from (
+        f"a volume for {path} ({origin})" for path, origin in app.storage.volumes.items() if origin != dockerfile
+    )
+    yield from (f"the secret {name}" for name, value in app.runtime.env.items() if value.startswith("$R:"))
+
+
+def _warn_of_credentials(folder: AppFolder, runtime: Runtime, plan: Plan, name: str) -> Iterator[str]:
+    has_credentials = "railties" in runtime.packages and folder.project.match(r"^config/credentials.*\.yml\.enc$")
+    if has_credentials and "RAILS_MASTER_KEY" not in plan.apps[0].app.variables.env:
+        yield f"warning: the app cannot read its encrypted credentials. Try: zlayer env set {name} RAILS_MASTER_KEY"

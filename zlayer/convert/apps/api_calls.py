@@ -1,0 +1,135 @@
+"""Finds how a front end calls its API, and leads those calls to a path on the same domain.
+
+A path needs no second domain and no CORS, and a preview of the front end calls the preview of the API.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from zlayer.convert.apps.findings import OWN_URL, Runtime
+from zlayer.convert.apps.project import Project, find
+from zlayer.convert.apps.variables import PUBLIC, list_variables
+from zlayer.errors import InvalidError
+
+STRIPPED_PATH = "/backend"  # for an API whose own paths have no common start
+MAX_PATHS = 10
+_API_VARIABLE = re.compile(
+    r"((VITE|REACT_APP|VUE_APP|NG_APP|GATSBY|(NEXT_|NUXT_)?PUBLIC)_(APP_)?(?P<base>BASE_URL)?)?"
+    r"(?(base)|(BASE_)?(API|BACKEND|SERVER)(_API)?(_?BASE)?(_?(URL|URI|ENDPOINT|HOST|ORIGIN))?)"
+)
+_SITE_VARIABLE = re.compile(r"(\w+_)?(CORS|ALLOWED|CLIENT|FRONTEND)(_\w+)?_(ORIGINS?|URLS?)")
+_RELATIVE_CALL = (
+    r"""(?:\b(?:fetch|axios(?:\.\w+)?|http\.\w+)(?:<[^(\n]*>)?\(\s*|baseURL: *)["'`](/[a-z][\w-]*)(?![\w.-]*\.\w)"""
+)
+_API_PREFIX = r"""["'`](/api)[/"'`]"""
+_LOCAL_URL = r"""^.*["'`](?:https?|wss?)://(?:localhost|127\.0\.0\.1):\d+.*"""
+_OF_BROWSERS = r"^(?!(.*/)?([\w.-]*(config|proxy)[\w.]*$|scripts/|server/))(?!(src/)?(app|pages)/api/)"
+_OWN_ROUTES = r"^(src/)?(app|pages|routes|server)/api/"
+
+
+class ApiCalls(NamedTuple):
+    """What a front end's code shows of its API."""
+
+    variables: tuple[str, ...]  # that hold its address
+    paths: tuple[str, ...]  # the first segments of relative addresses
+    local_file: str  # the first one that calls localhost
+
+    @property
+    def has_any(self) -> bool:
+        """Whether there is a sign of an API."""
+        return bool(self.variables or self.paths or self.local_file)
+
+
+class Connection(NamedTuple):
+    """What a front end and its API get. `paths`: the API's, each with whether the proxy removes it."""
+
+    front_env: Mapping[str, str]
+    api_env: Mapping[str, str]
+    paths: Mapping[str, bool]
+
+
+def find_api_calls(project: Project) -> ApiCalls:
+    """Search the code of a front end."""
+    names = list_variables(project, frozenset(), frozenset()).names
+    calls = (
+        match[1] for pattern in (_API_PREFIX, _RELATIVE_CALL) for _, match in project.search(pattern, _OF_BROWSERS)
+    )
+    paths = () if project.match(_OWN_ROUTES) else tuple(dict.fromkeys(calls))[:MAX_PATHS]
+    variables = tuple(sorted(filter(_API_VARIABLE.fullmatch, names)))
+    return ApiCalls(variables, paths, project.locate(_LOCAL_URL, _OF_BROWSERS))
+
+
+def connect(
+    front: Project,
+    front_runtime: Runtime,
+    api: Project,
+    api_runtime: Runtime,
+    address: str,
+    examples: Mapping[str, str],
+) -> Connection:
+    """Return the variables and paths. `address`: the API's inside the cluster. `examples`: the front end's values on a
+    laptop. Raises InvalidError if the front end cannot be led to the API."""
+    calls = find_api_calls(front)
+    if calls.local_file and not (calls.variables or calls.paths):
+        file = f"{front.folder}/{calls.local_file}".lstrip("/")
+        raise InvalidError(
+            f"{file} calls its API at localhost",
+            why="that is each visitor's own machine",
+            fix="let it call a path such as /api/…, or read the address from a variable such as VITE_API_URL",
+        )
+    has_sockets = "socket.io-client" in front_runtime.packages
+    is_rewritten = bool(front.locate(r"rewrite.*\^\\?/api", "config")) and not api.locate(_API_PREFIX)
+    # A call that only looks relative may get the variable's value as its base
+    paths = {path: is_rewritten for path in calls.paths if is_rewritten or api.locate(rf"""["'`/]{path[1:]}\b""")}
+    front_env = {}
+    for name in calls.variables:
+        path = _find_path(front, name, examples)
+        if front_runtime.site is None and not PUBLIC.fullmatch(name):  # its server calls the API
+            front_env[name] = address + path
+            continue
+        if path:
+            paths[find(r"^(/[^/]+)", path)] = is_rewritten
+        elif not has_sockets:  # Socket.IO would take a path for a namespace
+            path, paths[STRIPPED_PATH] = STRIPPED_PATH, True
+        # A server that renders pages cannot call a relative address
+        front_env[name] = path if front_runtime.site is not None and path else OWN_URL + path
+    if has_sockets:
+        paths["/socket.io"] = False
+    if not front.match(_OWN_ROUTES) and (api.locate(_API_PREFIX) or not (paths or front_env)):
+        paths.setdefault("/api", False)
+    if api.locate(r"""\.(use|mount)\(\s*["']/uploads["']"""):
+        paths.setdefault("/uploads", False)
+    return Connection(front_env, _describe_site(api, api_runtime, paths), paths)
+
+
+def warn_of_local_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning if the pages call localhost. `known`: the variables that have a value."""
+    for file, line in project.search(_LOCAL_URL, _OF_BROWSERS):
+        before = project.code[file][max(0, line.start() - 100) : line.end()]  # a default may be on its own line
+        if not any(name in before for name in known) and re.search(r"(?i)fetch|axios|url|api|socket|\bio\(", line[0]):
+            yield describe_local_call(f"{project.folder}/{file}".lstrip("/"))
+            return
+
+
+def describe_local_call(file: str) -> str:
+    """Return the warning about a file of a site that names localhost."""
+    return f"{file} may call localhost, which is each visitor's own machine. Try: read the address from a variable"
+
+
+def _find_path(project: Project, name: str, examples: Mapping[str, str]) -> str:
+    """Return the path that the variable's value has on a laptop."""
+    default = project.find(rf"""\b{name}\b["'\])]*\s*(?:\|\||\?\?)\s*["'`]([^"'`\s]*)""")
+    for value in filter(None, (default, examples.get(name))):
+        return find(r"^(?:\w+://[^/]*)?((?:/[\w.-]+)*/?)$", value).removesuffix("/")
+    return ""
+
+
+def _describe_site(api: Project, runtime: Runtime, paths: Mapping[str, bool]) -> dict[str, str]:
+    """Return the API's variables that name the front end, or the path at which visitors reach it."""
+    names = filter(_SITE_VARIABLE.fullmatch, sorted(list_variables(api, runtime.packages, runtime.wanted).names))
+    # pydantic would expect JSON for a list
+    env = {name: OWN_URL for name in names if not api.locate(rf"(?i)^ +{name} *: *(list|set)\b")}
+    if paths.get(STRIPPED_PATH) and "uvicorn" in runtime.commands:
+        env["UVICORN_ROOT_PATH"] = STRIPPED_PATH  # or its redirects would lead to the front end
+    return env

@@ -1,0 +1,108 @@
+"""Turns the apps of a project into the parts of one deployment."""
+
+import posixpath
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zlayer.convert.apps.api_calls import connect, warn_of_local_calls
+from zlayer.convert.apps.detect import complete_app, read_examples
+from zlayer.convert.apps.findings import WEB, App, list_services
+from zlayer.convert.apps.layout import Layout, Part
+from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.storage import ENGINES, Database
+from zlayer.convert.apps.values import Values
+from zlayer.convert.service_draft import service_name
+from zlayer.errors import InvalidError
+
+API = "api"
+
+
+class PlannedApp(NamedTuple):
+    """An app with the names of its services, by process. `paths`: those of its public endpoints, each with whether the
+    proxy removes it; the empty path is the whole domain."""
+
+    project: Project
+    app: App
+    services: Mapping[str, str]
+    paths: Mapping[str, bool]
+
+
+class Plan(NamedTuple):
+    """The apps of a deployment, the public ones first. `left_out`: the reason, by folder."""
+
+    apps: Sequence[PlannedApp]
+    databases: Mapping[str, Database]
+    secrets: Mapping[str, str]
+    left_out: Mapping[str, str]
+
+
+def plan_apps(layout: Layout, read_values: Callable[[str], Values]) -> Plan:
+    """Return the plan. `read_values` gets the folder of an app. Raises ZlayerError."""
+    parts, front, api = layout.parts, layout.web, layout.api
+    values = {part.folder: read_values(part.folder)._replace(is_one_of_several=len(parts) > 1) for part in parts}
+    paths: dict[str, Mapping[str, bool]] = {front.folder: {"": False}} if front is not None else {}
+    if front is not None and api is not None:
+        examples = {**read_examples(front.project), **values[front.folder].local}
+        address = f"http://{API}:{api.runtime.port}"
+        connection = connect(front.project, front.runtime, api.project, api.runtime, address, examples)
+        values[front.folder] = values[front.folder]._replace(fixed=connection.front_env)
+        values[api.folder] = values[api.folder]._replace(fixed=connection.api_env)
+        paths[api.folder] = connection.paths
+    apps = []
+    for part, services in zip(parts, _name_services(layout), strict=True):
+        app = complete_app(part.project, part.marker, part.runtime, values[part.folder])
+        if part.runtime.is_front_end:
+            known = {**app.variables.env, **app.variables.args}
+            app = replace(app, warnings=(*app.warnings, *warn_of_local_calls(part.project, known)))
+        apps.append(PlannedApp(part.project, app, services, paths.get(part.folder, {})))
+    return Plan(apps, _merge_databases(apps), _merge_secrets(apps), layout.left_out)
+
+
+def _name_services(layout: Layout) -> Iterator[dict[str, str]]:
+    taken = {WEB, API, "media", *(row.service for row in ENGINES.values())} if len(layout.parts) > 1 else set()
+    for part in layout.parts:
+        names = {}
+        for process in list_services(part.runtime.processes) or [WEB]:
+            if process == WEB and (part is layout.web or part is layout.api):
+                names[process] = WEB if part is layout.web else API
+            else:
+                names[process] = _choose_name(part, process, taken)
+            taken.add(names[process])
+        yield names
+
+
+def _choose_name(part: Part, process: str, taken: set[str]) -> str:
+    folder = posixpath.basename(part.folder) or "main"
+    names = [folder if process == WEB else process, f"{folder}-{process}", f"{part.folder}-{process}"]
+    if free := next((name for name in map(service_name, names) if name not in taken), ""):
+        return free
+    raise InvalidError(f"the process {process} of {part.folder} has the name of another", fix="rename one of them")
+
+
+def _merge_databases(apps: Sequence[PlannedApp]) -> dict[str, Database]:
+    """The apps of a project share one database of each kind, as they do on a laptop."""
+    databases: dict[str, Database] = {}
+    for planned in apps:
+        for name, database in planned.app.storage.databases.items():
+            first = databases.setdefault(name, database)
+            if first.engine != database.engine:
+                titles = " and ".join(ENGINES[one.engine].title for one in (first, database))
+                raise InvalidError(
+                    f"the apps need both {titles}", fix=f"ship one alone: zlayer ship {planned.project.folder}"
+                )
+            databases[name] = first._replace(has_tls=first.has_tls or database.has_tls)
+    return databases
+
+
+def _merge_secrets(apps: Sequence[PlannedApp]) -> dict[str, str]:
+    secrets: dict[str, str] = {}
+    for planned in apps:
+        for name, value in planned.app.variables.secrets.items():
+            if secrets.setdefault(name, value) != value:
+                raise InvalidError(
+                    f"{name.partition('.')[2]} has different values in the .env files of two apps",
+                    fix=f"remove it from the one in {planned.project.folder}, and set it for that service later",
+                )
+    return secrets
