@@ -157,6 +157,7 @@ class RolloutLimits(msgspec.Struct, frozen=True):
     # maximum drain time when no other replica can take over, because new requests wait meanwhile
     handover_s: float = 2.0
     connections_handover_s: float = 1.0  # the same without HTTP: short connections finish, those of pools never do
+    leaving_s: float = 45.0  # a rolling update waits at most this long for a replaced replica before its next step
 
 
 class SchedulerLimits(msgspec.Struct, frozen=True):
@@ -209,6 +210,12 @@ class AutoscaleLimits(msgspec.Struct, frozen=True):
     # hysteresis, as a share of the count: how far demand may exceed it, or must be below it, before it changes
     spare: float = 0.1
     full_percent: float = 95.0  # a replica that uses this share of its cpu limit is throttled, and would use more
+    surge_s: float = 0.8  # a surge of requests adds replicas when a second measurement, this much later, confirms it
+    surge_margin: float = 0.25  # a surge exceeds the targets of all replicas by this share, besides random variation
+    spike_s: float = 5.0  # replaces `surge_s` for a service whose recent surges were over within a moment
+    wave_memory_s: float = 300.0  # while the load comes in waves, the highest need of this time is kept
+    calm_s: float = 3600.0  # waves are over when the load has been calm for this time
+    warm_up_s: float = 120.0  # for at most this time after it is ready, a replica's cpu time may be its own start
 
 
 class ProxyLimits(msgspec.Struct, frozen=True):

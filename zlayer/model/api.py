@@ -302,9 +302,9 @@ class ServiceMetrics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TargetView(msgspec.Struct, frozen=True, kw_only=True):
-    """A target of the autoscaler, per replica: percent of the limit, or requests per second."""
+    """A target of the autoscaler, per replica: percent of the limit, requests per second, or open requests."""
 
-    name: str  # cpu, memory or rps
+    name: str  # cpu, memory, rps or concurrency
     target: int
     measured: float | None = None  # average; null: not known for all replicas
 

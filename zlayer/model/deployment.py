@@ -329,6 +329,12 @@ class Targets(msgspec.Struct, frozen=True, kw_only=True):
     cpu_percent: int | None = None
     memory_percent: int | None = None
     rps: int | None = None
+    concurrency: int | None = None  # open requests and streams
+
+    @property
+    def counts_requests(self) -> bool:
+        """Whether a target is measured by the proxies, which know a change of the load at once."""
+        return self.rps is not None or self.concurrency is not None
 
 
 class Monitors(msgspec.Struct, frozen=True, kw_only=True):

@@ -84,6 +84,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "StandbyPolicy.synchronous": 5,
         **dict.fromkeys(("Service.variables", "Deployment.variables", "SecretRecord.variable"), 6),
         "Service.disposable": 6,
+        "Targets.concurrency": 6,
     }
 )
 

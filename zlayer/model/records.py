@@ -11,6 +11,7 @@ from zlayer.model.decision import Decision, Level, StepTime
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic
+from zlayer.model.ids import NodeId
 from zlayer.model.origins import Origins, Sender
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.trace import TraceContext
@@ -136,6 +137,8 @@ class ScaleRecord(msgspec.Struct, frozen=True, kw_only=True):
     wakes_to: int = 0  # with `by` demand and 0 replicas: the service is asleep, and a request restores this count
     stopped: int = 0  # with `by` operator and 0 replicas: the count before, which `zlayer start` restores
     has_marks: bool = False  # of a wait for data: `VolumeRecord.missing` shows what it lacks. Not so before 0.6.0
+    is_yielding: bool = False  # the count was lowered for a deploy or a run of the deployment, and may not rise yet
+    yields_on: NodeId | None = None  # with `is_yielding`: the node on which a replica has to leave
 
 
 class PauseRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -325,8 +325,8 @@ ENDPOINT = _EndpointTable(
             Choice("round_robin", "least_conn", "p2c_ewma", "hash", "random"),
             "How the proxy selects a replica. least_conn: the one with the fewest open requests. p2c_ewma: the "
             "better of two random ones by open requests and latency, and one on the node that got the request "
-            "unless it is worse. hash: always the same one for equal keys; few keys move when replicas are added or "
-            "removed.",
+            "unless it is worse; with several sites, a near one while it has room. hash: always the same one for "
+            "equal keys; few keys move when replicas are added or removed.",
         ),
         Field(
             "hash_on",

@@ -66,10 +66,11 @@ TARGETS = Table(
     Targets,
     "Scale targets",
     "The load per replica that the autoscaler aims at. Without any target, the number of replicas does not change. "
-    "The load is measured every 5 s and averaged over half a minute. Scaling up starts when 10 % more replicas are "
-    "needed than run, and at most doubles their number at a time; it doubles if they use all the CPU time that they "
-    "may use. Scaling down happens after the need was 10 % lower for a whole `cooldown`, to the highest number that "
-    "was needed in that time, and not while a replica has no measurement.",
+    "A steep rise of `rps` or `concurrency` adds all the replicas that it needs within a few seconds. Otherwise the "
+    "load is averaged over half a minute: scaling up starts when 10 % more replicas are needed than run, and at most "
+    "doubles their number at a time; it doubles if they use all the CPU time that they may use. Scaling down happens "
+    "after the need was 10 % lower for a whole `cooldown`, to the highest number that was needed in that time, and not "
+    "while a replica has no measurement. If the load comes in waves, the highest need of the last 5 minutes is kept.",
     (
         Field("cpu", percent(), "Percent of the replica's CPU limit, which `resources.cpu` sets.", "cpu_percent"),
         Field(
@@ -84,6 +85,13 @@ TARGETS = Table(
             "rps",
             Integer(1, 10_000_000),
             "Requests per second and replica. For tcp and udp endpoints, connections and sessions count.",
+        ),
+        Field(
+            "concurrency",
+            Integer(1, 1_000_000),
+            "Open requests and streams per replica, including requests that wait in the proxy. For tcp and udp "
+            "endpoints, open connections and sessions count. With min 0, a replica that has just started gets this "
+            "many of the waiting requests at a time, instead of 10.",
         ),
     ),
 )

@@ -228,9 +228,11 @@ def _check_targets(service: Draft, targets: Draft, report: Report) -> None:
     if isinstance(targets.get("cpu"), int) and not service.child("resources").is_written("cpu"):
         text = "cpu is a percentage of the service's CPU limit, but it has none"
         report.error(targets.key_index("cpu"), (*targets.path, "cpu"), text, "write `resources: {cpu: 1}` beside scale")
-    if isinstance(targets.get("rps"), int) and not service.is_written("endpoints"):
-        text = "rps counts requests to endpoints, but the service has none"
-        report.error(targets.key_index("rps"), (*targets.path, "rps"), text, "declare its endpoints, or remove rps")
+    for name in ("rps", "concurrency"):
+        if isinstance(targets.get(name), int) and not service.is_written("endpoints"):
+            text = f"{name} counts requests to endpoints, but the service has none"
+            fix = f"declare its endpoints, or remove {name}"
+            report.error(targets.key_index(name), (*targets.path, name), text, fix)
 
 
 def _check_single_writer(service: Draft, report: Report) -> None:

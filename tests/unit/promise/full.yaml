@@ -15,7 +15,7 @@ services:
       max: 3
       idle: 1m
       stop_after: 1h
-      targets: {cpu: 50%, memory: 50%, rps: 9}
+      targets: {cpu: 50%, memory: 50%, rps: 9, concurrency: 4}
       monitors: {agents: [probe], paths: [/up]}
     depends: [{service: db, condition: healthy, timeout: 1m, on_timeout: warn}]
     health: {check: {type: http, url: "http://localhost/", expect_status: 204}, first_request: true}

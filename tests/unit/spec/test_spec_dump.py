@@ -236,6 +236,7 @@ def services(draw: st.DrawFn, name: str) -> m.Service:
                     cpu_percent=st.integers(1, 100),
                     memory_percent=st.integers(1, 100),
                     rps=st.integers(1, 999),
+                    concurrency=st.integers(1, 999),
                 ),
             ),
             full(m.AdaptiveScale, min=st.just(0), idle_s=seconds, stop_after_s=seconds),
@@ -361,7 +362,7 @@ def _measurable(service: m.Service) -> m.Service:
     if service.resources.cpu_millicores is None:
         targets = msgspec.structs.replace(targets, cpu_percent=None)
     if not service.endpoints:
-        targets = msgspec.structs.replace(targets, rps=None)
+        targets = msgspec.structs.replace(targets, rps=None, concurrency=None)
     return msgspec.structs.replace(service, scale=msgspec.structs.replace(service.scale, targets=targets))
 
 

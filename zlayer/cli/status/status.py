@@ -262,6 +262,7 @@ def _scale_lines(service: ServiceDetails) -> Iterator[str]:
 
 
 def _format_target(target: TargetView) -> str:
-    name, unit = ("requests/s", "") if target.name == "rps" else (target.name, "%")
+    counted = {"rps": "requests/s", "concurrency": "open requests"}
+    name, unit = (counted[target.name], "") if target.name in counted else (target.name, "%")
     measured = "not known yet" if target.measured is None else f"{target.measured:g}{unit}"
     return f"{name} {measured} (target {target.target}{unit})"

@@ -112,7 +112,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "EndpointLimits": "max_body_bytes max_head_bytes max_connections rate",
         "Rate": "requests per_s",
         "AdaptiveScale": "min max cooldown_s targets idle_s stop_after_s monitors",
-        "Targets": "cpu_percent memory_percent rps",
+        "Targets": "cpu_percent memory_percent rps concurrency",
         "Monitors": "agents paths",
         "FixedScale": "replicas",
         "Dependency": "service condition timeout_s on_timeout",

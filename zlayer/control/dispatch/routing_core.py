@@ -52,7 +52,7 @@ from zlayer.control.dispatch.unready_core import (
     keeps_requests,
 )
 from zlayer.model.allocation import AllocationView, find_ports
-from zlayer.model.deployment import PROXY_IN, AdaptiveScale, Endpoint, Monitors, Service, needs_plain_http
+from zlayer.model.deployment import PROXY_IN, AdaptiveScale, Endpoint, Monitors, Service, Targets, needs_plain_http
 from zlayer.model.edge.cache import CacheState
 from zlayer.model.edge.direct_path import why_proxied
 from zlayer.model.edge.http_rules import NO_RULES, BasicAuth, ForwardAuth, HttpRules, OidcAuth, Redirect, RedirectTable
@@ -438,7 +438,9 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
     current, pause, protocol = source.service, source.pause, _backend_protocol(endpoint, endpoint)
     pause_s = pause.hold_s if pause is not None else 0.0
     timeouts = endpoint.timeouts
-    if isinstance(current.scale, AdaptiveScale) and current.scale.min == 0:
+    targets = current.scale.targets if isinstance(current.scale, AdaptiveScale) else Targets()
+    may_sleep = isinstance(current.scale, AdaptiveScale) and current.scale.min == 0
+    if may_sleep:
         timeouts = msgspec.structs.replace(timeouts, is_idle_written=True)  # else a quiet connection prevents sleep
     return Route(
         deployment=source.deployment,
@@ -454,6 +456,8 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         sticky=endpoint.sticky,
         buffering=endpoint.buffering,
         load_shedding=endpoint.load_shedding,
+        scales_by_requests=targets.counts_requests,
+        release_limit=(targets.concurrency or 0) if may_sleep else 0,
         retries=endpoint.retries,
         timeouts=timeouts,
         max_body_bytes=endpoint.limits.max_body_bytes,

@@ -116,6 +116,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     sticky: bool = False  # as `rules`: a cookie names the client's backend
     buffering: bool = True  # see Endpoint
     load_shedding: bool = True  # see Endpoint
+    scales_by_requests: bool = False  # the node reports a surge of requests at once
+    release_limit: int = 0  # held requests that a backend gets at a time; 0: the data plane's default
 
     @property
     def has_rules(self) -> bool:
@@ -156,6 +158,8 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
     # replicas of this node to which the data plane may connect from a client's address; added by the agent
     transparent: frozenset[AllocationId] = frozenset()
     is_ready: bool = True  # False: `/.zlayer/ready` fails; set by the agent
+    # round trip in seconds to each node at another site, by the IPv4 range of its containers; added by the agent
+    far_nodes: dict[str, float] = {}
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True):

@@ -55,12 +55,25 @@ class AllocationLatency(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HeldTraffic(msgspec.Struct, frozen=True, array_like=True):
-    """Requests of one service that had to wait for a backend. They belong to no allocation."""
+    """Requests of one service that had to wait for a backend. They belong to no allocation.
+
+    New fields must come last and have a default, as in `AllocationTraffic`.
+    """
 
     deployment: str
     service: str
     held: int = 0
     open: int = 0  # requests that are currently waiting
+    refused: int = 0  # requests that were refused because too many waited; not in `held`
+    rps: float = 0.0  # requests per second that were held or refused, averaged over the last `Traffic.over_s`
+    released_rps: float = 0.0  # requests per second whose wait ended: those that were sent count for their allocation
+
+
+class Arrivals(msgspec.Struct, frozen=True):
+    """The requests of one endpoint at one data plane, whatever became of them."""
+
+    total: int
+    open: int
 
 
 class Traffic(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,11 +107,22 @@ def with_request_rates(before: Traffic | None, now: Traffic) -> Traffic:
         return now
     over_s = now.at - before.at
     fresh = traffic_between(before, now)
+    held_before = {(held.deployment, held.service): held for held in before.held}
     return msgspec.structs.replace(
         now,
         over_s=round(over_s, 3),
         allocations=tuple(_with_rates(allocation, fresh[allocation.id], over_s) for allocation in now.allocations),
+        held=tuple(_with_held_rates(held_before.get((one.deployment, one.service)), one, over_s) for one in now.held),
     )
+
+
+def _with_held_rates(before: HeldTraffic | None, now: HeldTraffic, over_s: float) -> HeldTraffic:
+    if before is None or now.held < before.held:
+        before = HeldTraffic(now.deployment, now.service)
+    held, refused = now.held - before.held, max(0, now.refused - before.refused)
+    released = max(0, held + before.open - now.open)
+    rps, released_rps = (held + refused) / over_s, released / over_s
+    return msgspec.structs.replace(now, rps=round(rps, 1), released_rps=round(released_rps, 1))
 
 
 def _with_rates(total: AllocationTraffic, fresh: AllocationTraffic, over_s: float) -> AllocationTraffic:
