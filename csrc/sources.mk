@@ -190,6 +190,7 @@ PROXY_SOURCES = \
     proxy/exchange/gzip.c \
     proxy/exchange/pool.c \
     proxy/exchange/read_ahead.c \
+    proxy/exchange/release_queue.c \
     proxy/exchange/reply.c \
     proxy/exchange/request_body.c \
     proxy/exchange/response.c \
@@ -231,8 +232,10 @@ PROXY_SOURCES = \
     proxy/routing/maglev.c \
     proxy/routing/missing_certificates.c \
     proxy/routing/monitor.c \
+    proxy/routing/near.c \
     proxy/routing/quota.c \
     proxy/routing/rate_limiter.c \
+    proxy/routing/release.c \
     proxy/routing/retry_budget.c \
     proxy/routing/route.c \
     proxy/routing/routing.c \
@@ -296,8 +299,10 @@ PROXY_TESTS = \
     proxy/routing/http_rules_test.c \
     proxy/routing/missing_certificates_test.c \
     proxy/routing/monitor_test.c \
+    proxy/routing/near_search_test.c \
     proxy/routing/pace_test.c \
     proxy/routing/rate_limiter_test.c \
+    proxy/routing/release_test.c \
     proxy/routing/retry_budget_test.c \
     proxy/routing/route_test.c \
     proxy/routing/rush_search_test.c \

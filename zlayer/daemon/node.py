@@ -116,7 +116,8 @@ def build_node(
         guard=guard,
     )
     network = NodeNetwork(config.network, config.instance, paths, clock)
-    mesh = NodeMesh(Mesh(config.network, paths), images, config.network, paths, is_server=record.role == "server")
+    wireguard = Mesh(config.network, paths)
+    mesh = NodeMesh(wireguard, images, config.network, paths, is_server=record.role == "server")
     events = NodeEvents(record.name, upstream, clock)
     proxy = config.proxy
     if not proxy.access_log:
@@ -156,6 +157,7 @@ def build_node(
         note_orders=note_orders,
         unreached_nodes=mesh.unreached,
     )
+    wireguard.on_far_nodes = agent.note_far_nodes
     agent.stats.is_arriving = lambda: mesh.is_arriving
     history = HistoryRecorder(
         paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average, agent.take_oom_kills

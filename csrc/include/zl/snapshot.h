@@ -33,6 +33,10 @@
 #define ZL_SWITCHES_VERSION 1u
 /* Version of ZL_LISTENER_UNREADY. Builds without it refuse a snapshot that has it. */
 #define ZL_UNREADY_VERSION 1u
+/* Version of `release_limit`. Builds without it refuse a snapshot in which it is not 0. */
+#define ZL_RELEASE_VERSION 1u
+/* Version of ZL_BACKEND_DISTANCE. Builds without it refuse a snapshot that has a distance. */
+#define ZL_DISTANCE_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -228,7 +232,7 @@ enum zl_hash_on {
     ZL_HASH_ON_COOKIE = 2,
 };
 
-/* struct: '<IIIIIIIIIIIIIII4x' = 64 bytes. A limit of 0 means none. */
+/* struct: '<IIIIIIIIIIIIIIII' = 64 bytes. A limit of 0 means none. */
 struct zl_snapshot_set {
     uint32_t lb; /* enum zl_lb */
     uint32_t member_first;
@@ -245,7 +249,7 @@ struct zl_snapshot_set {
     uint32_t panic_percent;   /* when a smaller part of the members than this is healthy, ignore health; 0..100 */
     uint32_t failures_in_row; /* failures after which a backend is ejected; 0: never */
     uint32_t leaving_count;   /* further entries after the members: backends that are asked only for files */
-    uint8_t reserved[4];
+    uint32_t release_limit;   /* held requests that one backend gets at a time (ZL_ENDPOINT_HOLD); 0: the default */
 };
 
 /* struct: '<I': an index into the backends. The next section starts at a multiple of 8. */
@@ -258,7 +262,13 @@ enum {
     ZL_BACKEND_OWN = 4,         /* backend on this node, in a set that also has backends on other nodes */
     ZL_BACKEND_ASLEEP = 2,      /* frozen until the control process learns that it was chosen (ZL_EVENT_WAKE) */
     ZL_BACKEND_TRANSPARENT = 8, /* its answers to foreign addresses return to the proxy, which may connect from these */
+    ZL_BACKEND_DISTANCE = 240,  /* four bits: the distance to the backend's node; 0: at this site, or not measured */
 };
+
+/* Distance 1 stands for this round trip, and each further one for so many percent of the one before: 15 is 667 ms. */
+#define ZL_BACKEND_DISTANCE_SHIFT        4u
+#define ZL_BACKEND_DISTANCE_FIRST_US     10000u
+#define ZL_BACKEND_DISTANCE_STEP_PERCENT 135u
 
 /* struct: '<Q16sHBBIII' = 40 bytes */
 struct zl_snapshot_backend {

@@ -13,6 +13,7 @@
 #include "http/proxy_protocol.h"
 #include "proxy/conn/origin.h"
 #include "proxy/exchange/failure.h"
+#include "proxy/exchange/release_queue.h"
 #include "proxy/exchange/reuse.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
@@ -210,6 +211,10 @@ static enum attempt try_backend(struct zl_thread *t, struct zl_exchange *x, cons
         zl_count(&zl_thread_backend_counters(t, backend->slot, backend->key)->circuit_open, 1);
         return attempt;
     }
+    if (t->balance.balance_tables[set - t->routing->snapshot.sets].near_count > 0) {
+        zl_near_note_sent(&t->shared->quota.near_loads[backend->slot], t->loop.now_ns);
+        x->backend.is_awaited = true;
+    }
     zl_ejection_claim_probe(state, t->loop.now_ns);
     record_backend(t, x, backend);
     atomic_fetch_add_explicit(&state->requests, 1, memory_order_relaxed);
@@ -242,6 +247,16 @@ static uint32_t find_login_backend(const struct zl_thread *t, const struct zl_ex
     return ZL_ROUTING_NONE;
 }
 
+/* Return the backend that a released request tries first: `required` if there is one, else that with its place. */
+static uint32_t choose_for_released(struct zl_thread *t, struct zl_exchange *x, const struct zl_snapshot_set *set,
+                                    uint32_t required) {
+    uint32_t own = zl_release_queue_find_backend(t, x, set);
+    if (own != ZL_ROUTING_NONE && (required == ZL_ROUTING_NONE || required == own))
+        return own;
+    zl_exchange_free_place(t, x);
+    return required;
+}
+
 /* Send the request to the best backend that has capacity. If only connections are short, and not too many requests wait
  * for one, let the request wait. */
 static struct zl_verdict try_backends(struct zl_thread *t, struct zl_exchange *x, uint32_t set_index, bool use_pool) {
@@ -250,6 +265,7 @@ static struct zl_verdict try_backends(struct zl_thread *t, struct zl_exchange *x
     memcpy(avoided, x->backend.tried, x->backend.tried_count * sizeof avoided[0]);
     struct zl_balance_request ask = {
         .set = set_index, .hash = x->route.hash, .tried = avoided, .tried_count = x->backend.tried_count};
+    ask.prefers_near = true;
     ask.sticky_key = x->is_sticky ? x->route.hash : 0;
     t->balance.now_ns = t->loop.now_ns;
     enum attempt attempt = NO_REQUEST;
@@ -259,6 +275,8 @@ static struct zl_verdict try_backends(struct zl_thread *t, struct zl_exchange *x
         first = zl_versions_find_other(&t->routing->snapshot, set, x->backend.slot,
                                        (uint32_t)zl_balance_random(&t->balance.random));
     x->backend.lacks_file = false;
+    if (x->backend.has_place)
+        first = choose_for_released(t, x, set, first);
     for (int i = 0; i < TRIES_MAX; i++) {
         uint32_t index = i == 0 && first != ZL_ROUTING_NONE ? first : zl_balance_pick(&t->balance, &ask);
         if (index == ZL_BALANCE_FULL)
@@ -311,6 +329,8 @@ struct zl_verdict zl_forward_request(struct zl_thread *t, struct zl_exchange *x,
         return zl_wait_queue_add_for_backend(t, x, zl_exchange_find_endpoint(t, x));
     if (is_set_empty(t, set))
         return zl_verdict(ZL_NEXT_REPLY, ZL_REPLY_NO_BACKEND);
+    if (zl_release_queue_has_held(t, x) && zl_release_queue_must_wait(t, x))
+        return zl_wait_queue_add_for_backend(t, x, zl_exchange_find_endpoint(t, x));
     if (zl_rush_queue_is_watching(t, x) && !zl_rush_queue_admit(t, x)) {
         zl_wait_queue_add_for_slot(t, x);
         return zl_verdict(ZL_NEXT_WAIT, 0);

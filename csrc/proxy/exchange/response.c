@@ -290,6 +290,7 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
             zl_upload_note_server(t, x, &r->fields);
         zl_reuse_set_unanswered(t, bc, false);
         report_status(t, x, r->status);
+        zl_exchange_note_head(t, x);
         if (x->ticket != NULL || t->loop.now_ns - x->backend.sent_ns >= ZL_RUSH_SLOW_NS)
             zl_rush_queue_note_head(t, x);
         if (x->is_asking && r->status != 101)

@@ -6,6 +6,7 @@
 #include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/forward.h"
+#include "proxy/exchange/release_queue.h"
 #include "proxy/exchange/thread_exchanges.h"
 
 #define LOOK_AHEAD 16 /* additional requests to launch, since the first ones may wait for a backend that stays busy */
@@ -27,18 +28,31 @@ static void move_all(struct zl_list *from, struct zl_list *to) {
         zl_list_push_back(to, node);
 }
 
-void zl_resume_on_snapshot(struct zl_thread *t) {
+/* Launch the held requests whose endpoint has a backend with a place for them, oldest first. A request whose time is
+ * over needs no place: the app may still answer it. */
+void zl_resume_held(struct zl_thread *t) {
+    struct zl_wait_queue *queue = &t->exchanges->wait_queue;
+    uint32_t full_slot = UINT32_MAX; /* the last endpoint without a free place */
     struct zl_list now;
-    move_all(&t->exchanges->wait_queue.held, &now);
+    zl_list_take_all(&queue->held, &now);
+    queue->is_releasing = false;
     for (struct zl_list *node; (node = zl_list_first(&now)) != NULL;) {
         struct zl_exchange *x = exchange_of(node);
-        if (zl_exchange_is_held(t, x)) {
-            zl_list_remove(node);
-            zl_list_push_back(&t->exchanges->wait_queue.held, node);
-        } else {
-            relaunch_exchange(t, x);
+        if (!zl_exchange_is_held(t, x)) {
+            bool is_late = t->loop.now_ns >= x->backend.wait_until_ns;
+            if (is_late || (x->route.endpoint_slot != full_slot && zl_release_queue_admit(t, x))) {
+                zl_wait_queue_remove(t, x);
+                zl_exchange_launch(t, x);
+                continue;
+            }
+            full_slot = x->route.endpoint_slot;
+            queue->is_releasing = true;
         }
+        zl_list_remove(node);
+        zl_list_push_back(&queue->held, node);
     }
+    if (queue->is_releasing)
+        zl_wait_queue_arm_timer(t);
 }
 
 /* Launch at most `count` requests that wait for a connection, oldest first. */
@@ -119,6 +133,8 @@ static void reply_to_expired(struct zl_thread *t, struct zl_list *queue) {
 }
 
 void zl_resume_on_timeout(struct zl_thread *t) {
+    if (t->exchanges->wait_queue.is_releasing)
+        zl_resume_held(t);
     reply_to_expired(t, &t->exchanges->wait_queue.held);
     reply_to_expired(t, &t->exchanges->wait_queue.pending);
     expire_rushed(t);

@@ -5,8 +5,8 @@
 
 struct zl_thread;
 
-/* There is a new snapshot: launch the requests whose endpoint has a backend now. */
-void zl_resume_on_snapshot(struct zl_thread *t);
+/* After a new snapshot, and at the end of a turn during a release: launch the held requests that a backend takes. */
+void zl_resume_held(struct zl_thread *t);
 
 /* At the end of a turn: launch as many requests as connections were returned or closed. */
 void zl_resume_on_free_connection(struct zl_thread *t);

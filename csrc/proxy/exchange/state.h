@@ -57,6 +57,8 @@ struct zl_exchange_backend {
     bool has_used_free_retry : 1; /* the first pooled connection that turns out to be closed costs no retry */
     bool is_draining : 1;         /* of an event stream: the backend gets no new requests */
     bool is_stopping : 1;         /* of an event stream: the timer closes it (event_streams.h) */
+    bool has_place : 1;           /* a released request, counted at the backend in `slot` (release_queue.h) */
+    bool is_awaited : 1;          /* counted in the load of the backend in `slot` (routing/near.h) */
     bool lacks_file : 1; /* the backend in `slot` does not have the file: the next must be of another version */
 };
 
@@ -210,8 +212,29 @@ static inline void zl_exchange_count_failure(struct zl_exchange *x, enum zl_reas
     zl_count(&x->backend.counters->status[0], x->phase.response == ZL_RESPONSE_NONE);
 }
 
+/* Free the place of a released request, if it has one. */
+static inline void zl_exchange_free_place(struct zl_thread *t, struct zl_exchange *x) {
+    if (!x->backend.has_place)
+        return;
+    zl_quota_release(&t->shared->quota.released[x->backend.slot]);
+    x->backend.has_place = false;
+}
+
+/* The final head of the backend's response has arrived. */
+static inline void zl_exchange_note_head(struct zl_thread *t, struct zl_exchange *x) {
+    zl_exchange_free_place(t, x);
+    if (x->backend.is_awaited)
+        zl_near_note_answered(&t->shared->quota.near_loads[x->backend.slot], t->loop.now_ns);
+    x->backend.is_awaited = false;
+}
+
 /* The backend works on this request no longer: correct its count of open requests. */
 static inline void zl_exchange_leave_backend(struct zl_thread *t, struct zl_exchange *x) {
+    zl_exchange_free_place(t, x);
+    if (x->backend.is_awaited) {
+        zl_near_note_ended(&t->shared->quota.near_loads[x->backend.slot]);
+        x->backend.is_awaited = false;
+    }
     if (x->backend.is_counted && x->response.is_event_stream)
         zl_count(&x->backend.counters->event_streams, UINT64_MAX); /* minus 1 */
     if (x->backend.is_counted)

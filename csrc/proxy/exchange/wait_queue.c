@@ -9,7 +9,7 @@
 #include "proxy/records/events.h"
 
 #define HELD_TICK_NS    (100 * ZL_NS_PER_MS) /* resolution of the time limit of a held request */
-#define PENDING_TICK_NS (20 * ZL_NS_PER_MS)  /* how often to check for connections that other threads have closed */
+#define PENDING_TICK_NS (20 * ZL_NS_PER_MS)  /* how often to check what other threads have freed */
 
 void zl_wait_queue_init(struct zl_wait_queue *queue) {
     zl_list_init(&queue->held);
@@ -17,6 +17,7 @@ void zl_wait_queue_init(struct zl_wait_queue *queue) {
     zl_list_init(&queue->rushed);
     zl_timer_init(&queue->timer);
     queue->freed = 0;
+    queue->is_releasing = false;
 }
 
 void zl_wait_queue_fini(struct zl_wait_queue *queue) { zl_timer_fini(&queue->timer); }
@@ -28,7 +29,7 @@ void zl_wait_queue_arm_timer(struct zl_thread *t) {
         zl_timer_clear(&queue->timer);
         return;
     }
-    uint64_t due_ns = t->loop.now_ns + (is_pending ? PENDING_TICK_NS : HELD_TICK_NS);
+    uint64_t due_ns = t->loop.now_ns + (is_pending || queue->is_releasing ? PENDING_TICK_NS : HELD_TICK_NS);
     if (queue->due_ns <= t->loop.now_ns || due_ns < queue->due_ns)
         queue->due_ns = due_ns;
     zl_timer_set(&t->loop.wheel, &queue->timer, queue->due_ns);
@@ -52,6 +53,8 @@ bool zl_wait_quota_enter(struct zl_thread *t, const struct zl_snapshot_endpoint 
         zl_thread_emit_event_limited(t, event, (struct zl_str){0});
         return false;
     }
+    if (before == 0)
+        zl_release_reset(&t->shared->quota.releases[endpoint->slot]);
     zl_count(&counters->held, is_new);
     zl_count(&counters->held_open, 1);
     zl_count(&t->counters->held_open, 1);

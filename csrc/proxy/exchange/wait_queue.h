@@ -16,7 +16,7 @@ struct zl_thread;
 
 enum zl_wait {
     ZL_WAIT_NONE = 0,
-    ZL_WAIT_BACKEND,    /* in `held`, until a snapshot brings a backend */
+    ZL_WAIT_BACKEND,    /* in `held`, until a backend has a place for it (release_queue.h) */
     ZL_WAIT_CONNECTION, /* in `pending`, until a connection is returned or closed */
     ZL_WAIT_SLOT,       /* in `rushed`, until the request gets a slot (rush_queue.h) */
 };
@@ -25,8 +25,9 @@ enum zl_wait {
 struct zl_wait_queue {
     struct zl_list held, pending, rushed; /* oldest first */
     struct zl_timer timer;
-    uint64_t due_ns; /* of the timer, which further requests must not postpone */
-    uint32_t freed;  /* connections returned or closed since `pending` was last checked */
+    uint64_t due_ns;   /* of the timer, which further requests must not postpone */
+    uint32_t freed;    /* connections returned or closed since `pending` was last checked */
+    bool is_releasing; /* `held` may have requests that only wait for a place at a backend */
 };
 
 void zl_wait_queue_init(struct zl_wait_queue *queue);

@@ -28,17 +28,21 @@ static const struct format {
     {"cache", ZL_CACHE_VERSION},
     {"switches", ZL_SWITCHES_VERSION},
     {"unready", ZL_UNREADY_VERSION},
+    {"release", ZL_RELEASE_VERSION},
+    {"distance", ZL_DISTANCE_VERSION},
 };
 enum {
     COUNT = sizeof FORMATS / sizeof *FORMATS,
-    NAMES = COUNT - 8,
+    NAMES = COUNT - 10,
     HIDDEN,
     RULES,
     BACKENDS,
     LONG_RULES,
     CACHE,
     SWITCHES,
-    UNREADY
+    UNREADY,
+    RELEASE,
+    DISTANCE
 };
 
 int zl_formats_text(char *out, size_t capacity) {
@@ -77,6 +81,20 @@ static bool is_unready(const struct zl_snapshot *s) {
     return false;
 }
 
+static bool has_release_limit(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_SETS); i++)
+        if (s->sets[i].release_limit != 0)
+            return true;
+    return false;
+}
+
+static bool has_distance(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_BACKENDS); i++)
+        if ((s->backends[i].flags & ZL_BACKEND_DISTANCE) != 0)
+            return true;
+    return false;
+}
+
 const char *zl_formats_find_unsupported(const char *text, const struct zl_snapshot *served) {
     bool needs_names = served != NULL && !zl_snapshot_suits_first_release(served);
     bool needs_hidden = served != NULL && zl_snapshot_has_hidden_paths(served);
@@ -86,10 +104,13 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_cache = served != NULL && zl_snapshot_find_cache(served) != NULL;
     bool needs_switches = served != NULL && has_switches(served);
     bool needs_unready = served != NULL && is_unready(served);
+    bool needs_release = served != NULL && has_release_limit(served);
+    bool needs_distance = served != NULL && has_distance(served);
     for (int i = 0; i < COUNT; i++)
         if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&
             (i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
-            (i != RULES || needs_rules) && (i != UNREADY || needs_unready) && !supports_format(text, &FORMATS[i]))
+            (i != RULES || needs_rules) && (i != UNREADY || needs_unready) && (i != RELEASE || needs_release) &&
+            (i != DISTANCE || needs_distance) && !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;
 }

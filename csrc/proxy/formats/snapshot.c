@@ -338,8 +338,6 @@ static enum zl_snapshot_fault check_sets(const struct zl_snapshot *s) {
     uint64_t members = 0;
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_SETS); i++) {
         const struct zl_snapshot_set *set = &s->sets[i];
-        if (!is_zero(set->reserved, sizeof set->reserved))
-            return ZL_SNAPSHOT_BAD_RESERVED;
         if (set->lb > ZL_LB_RANDOM || set->hash_on > ZL_HASH_ON_COOKIE || set->eject_percent > 100 ||
             set->panic_percent > 100 || (set->slow_start_ms > ZL_SNAPSHOT_MAX_TIMEOUT_MS))
             return ZL_SNAPSHOT_BAD_SET;
@@ -360,8 +358,6 @@ static enum zl_snapshot_fault check_sets(const struct zl_snapshot *s) {
     return ZL_SNAPSHOT_GOOD;
 }
 
-#define BACKEND_FLAGS (ZL_BACKEND_LAST_RESORT | ZL_BACKEND_ASLEEP | ZL_BACKEND_OWN | ZL_BACKEND_TRANSPARENT)
-
 /* Mark `slot` in a bit set of MAX_SLOT bits. Return false if the slot is too large or already marked. */
 static bool mark_slot(uint64_t *seen, uint32_t slot) {
     if (slot >= MAX_SLOT || (seen[slot / 64] >> (slot % 64) & 1) != 0)
@@ -373,8 +369,6 @@ static bool mark_slot(uint64_t *seen, uint32_t slot) {
 static enum zl_snapshot_fault check_backends(const struct zl_snapshot *s, uint64_t *seen) {
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_BACKENDS); i++) {
         const struct zl_snapshot_backend *b = &s->backends[i];
-        if ((b->flags & ~BACKEND_FLAGS) != 0)
-            return ZL_SNAPSHOT_BAD_RESERVED;
         if (b->key == 0 || !is_address(b->family, b->address, b->port) || !mark_slot(seen, b->slot))
             return ZL_SNAPSHOT_BAD_BACKEND;
         if (b->weight == 0 || b->weight > ZL_SNAPSHOT_MAX_SET_WEIGHT)

@@ -150,7 +150,6 @@ ZL_TEST(no_accepted_word_refers_outside_the_block) {
 
 FAULT(an_unknown_listener_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.listeners[0].flags = 16)
 FAULT(an_unknown_route_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.routes[0].flags = 2)
-FAULT(an_unknown_backend_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 16)
 FAULT(monitor_rules_must_be_in_the_strings, ZL_SNAPSHOT_BAD_ENDPOINT, b.endpoints[0].monitors_offset = UINT32_MAX,
       b.endpoints[0].monitors_bytes = 9)
 FAULT(a_listener_must_have_a_port, ZL_SNAPSHOT_BAD_LISTENER, b.listeners[0].port = 0)
@@ -222,7 +221,6 @@ FAULT(a_passthrough_host_must_have_one_route, ZL_SNAPSHOT_BAD_HOST, b.hosts[5].r
 FAULT(a_hash_by_cookie_must_have_a_name, ZL_SNAPSHOT_BAD_SET, b.sets[0].hash_name_bytes = 0)
 FAULT(a_hash_by_address_must_not_have_a_name, ZL_SNAPSHOT_BAD_SET, b.sets[0].hash_on = ZL_HASH_ON_IP)
 FAULT(a_percentage_must_not_exceed_100, ZL_SNAPSHOT_BAD_SET, b.sets[0].eject_percent = 101)
-FAULT(reserved_bytes_of_a_set_must_be_0, ZL_SNAPSHOT_BAD_RESERVED, b.sets[0].reserved[3] = 1)
 FAULT(leaving_backends_must_be_in_the_section, ZL_SNAPSHOT_BAD_SET, b.sets[0].leaving_count = UINT32_MAX)
 FAULT(an_unknown_endpoint_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.endpoints[0].flags = 8)
 FAULT(an_upstream_protocol_must_be_known, ZL_SNAPSHOT_BAD_ENDPOINT, b.endpoints[0].upstream = 3)

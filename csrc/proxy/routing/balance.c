@@ -3,7 +3,7 @@
  * is near-optimal without a scan (Mitzenmacher, The Power of Two Choices, 2001). The preference is a probability that
  * grows with the difference: if the better member always won, sequential requests would all go to the backend that was
  * slightly faster once. When a set spans several nodes, the first of the two is a backend on this node, and it is taken
- * unless it is worse.
+ * unless it is worse. When it spans several sites, a near backend with room (near.h) is taken before all that.
  *
  * Weights: a member is drawn, or has its turn, in proportion to its weight. Slow start: a new backend declines part of
  * its requests while it warms up; rules that compare open requests multiply its count instead. All atomics are relaxed,
@@ -19,7 +19,8 @@
 #define TURNS_MAX        8   /* turns skipped before all members are checked */
 /* a local backend may be slower by this factor: latencies of equal backends vary as much */
 #define LOCAL_LATENCY_RATIO_MAX 1.25
-#define LEAST_CONN_COMPARE      256u /* consecutive members compared in a larger set */
+#define FAR_PROBE_SHARE         0.005 /* of the requests that stay near only because of a far backend's old latency */
+#define LEAST_CONN_COMPARE      256u  /* consecutive members compared in a larger set */
 
 static uint64_t load_counter(zl_counter *c) { return atomic_load_explicit(c, memory_order_relaxed); }
 
@@ -183,7 +184,45 @@ static struct candidate pick_random(struct pick *p, enum rank *rank) {
     return (*rank = assess_member(p, c)) == GOOD ? c : find_best_from(p, c.member, rank);
 }
 
+/* Return a member from this range of the table `by_distance`. */
+static struct candidate draw_by_distance(const struct pick *p, uint32_t first, uint32_t count) {
+    return candidate_at(p, p->set_tables->by_distance[first + draw_index(p->b, count)]);
+}
+
+static bool has_room(struct pick *p, struct candidate near, struct candidate far) {
+    if (assess_member(p, near) != GOOD)
+        return false;
+    double detour_us = zl_near_round_trip_us(far.backend) - zl_near_round_trip_us(near.backend);
+    double expected_us = zl_near_expected_us(&p->b->near_loads[near.backend->slot], latency_us(near), p->b->now_ns);
+    expected_us -= zl_near_round_trip_us(near.backend);
+    if (zl_near_has_room(expected_us, 0, detour_us))
+        return true;
+    /* The far backend may have become faster, which only a request shows. */
+    double far_us = latency_us(far) - zl_near_round_trip_us(near.backend);
+    return zl_near_has_room(expected_us, far_us, detour_us) && draw_fraction(p->b) >= FAR_PROBE_SHARE;
+}
+
+/* Choose between two near members as between any two. Returns false if neither has room. */
+static bool pick_near(struct pick *p, struct candidate *chosen) {
+    uint32_t local = p->set_tables->local_count, near = p->set_tables->near_count;
+    struct candidate l =
+        local > 0 ? candidate_at(p, p->set_tables->local[draw_index(p->b, local)]) : draw_by_distance(p, 0, near);
+    struct candidate r = draw_by_distance(p, 0, near), far = draw_by_distance(p, near, p->set->member_count - near);
+    for (int i = 1; i < REDRAWS_MAX && near > 1 && r.member == l.member; i++)
+        r = draw_by_distance(p, 0, near);
+    *chosen = r.member == l.member || (local > 0 && is_local_preferred(p, l, r)) ? l : choose_by_load(p, l, r);
+    if (has_room(p, *chosen, far) && !declines_request(p, *chosen))
+        return true;
+    *chosen = chosen->member == l.member ? r : l;
+    return r.member != l.member && has_room(p, *chosen, far) && !declines_request(p, *chosen);
+}
+
 static struct candidate pick_p2c(struct pick *p, enum rank *rank) {
+    struct candidate near;
+    if (p->set_tables->near_count > 0 && p->request->prefers_near && pick_near(p, &near)) {
+        *rank = GOOD;
+        return near;
+    }
     uint32_t local = p->set_tables->local_count;
     struct candidate l = local > 0 ? candidate_at(p, p->set_tables->local[draw_index(p->b, local)]) : draw_candidate(p);
     struct candidate r = draw_candidate(p);

@@ -6,6 +6,7 @@
 #define ZL_PROXY_BALANCE_H
 
 #include "proxy/routing/balance_tables.h"
+#include "proxy/routing/near.h"
 #include "zl/counters.h"
 
 #define ZL_BALANCE_NONE UINT32_MAX       /* the set is empty; as a slot: no backend */
@@ -15,6 +16,7 @@ struct zl_balance {
     const struct zl_snapshot *snapshot;         /* borrowed */
     const struct zl_set_tables *balance_tables; /* one for each set of the snapshot; borrowed */
     void *counters;                             /* base address of the counters memory */
+    struct zl_near_load *near_loads;            /* by backend slot, for requests with `prefers_near`; borrowed */
     /* round robin positions, one for each set of the snapshot; borrowed */
     uint32_t *cursors;
     uint64_t random; /* xorshift64 state, never 0 */
@@ -28,6 +30,7 @@ struct zl_balance_request {
     /* slots of backends that already failed this request: chosen only when no other is left */
     const uint32_t *tried;
     uint32_t tried_count;
+    bool prefers_near; /* the caller counts the request in `near_loads` if the set has a `near_count` */
 };
 
 /* Return the next number of a xorshift64 generator. */

@@ -3,13 +3,17 @@
  * them. */
 #include "proxy/routing/balance_tables.h"
 
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "proxy/routing/maglev.h"
+#include "proxy/routing/near.h"
 #include "zl/counters.h"
 #include "zl/err.h"
+
+#define SAME_SITE_RATIO 1.5 /* round trips to the nodes of one site may differ by one step of the distance */
 
 struct turn {
     uint64_t position; /* fixed point: a round is 2^32 wide */
@@ -114,6 +118,34 @@ static void fill_local(const struct zl_snapshot *s, const struct zl_snapshot_set
             *local++ = (uint16_t)i;
 }
 
+/* Return the round trip up to which members count as near. A node without a replica at its site has a nearest site. */
+static double near_limit_us(const struct zl_snapshot *s, const struct zl_snapshot_set *set) {
+    double nearest_us = INFINITY;
+    for (uint32_t i = 0; i < set->member_count && nearest_us > 0; i++) {
+        double us = zl_near_round_trip_us(member_of(s, set, i));
+        nearest_us = us < nearest_us ? us : nearest_us;
+    }
+    return nearest_us * SAME_SITE_RATIO;
+}
+
+static uint32_t count_near(const struct zl_snapshot *s, const struct zl_snapshot_set *set) {
+    double limit_us = near_limit_us(s, set);
+    uint32_t near = 0;
+    for (uint32_t i = 0; i < set->member_count; i++)
+        near += zl_near_round_trip_us(member_of(s, set, i)) <= limit_us;
+    return near < set->member_count ? near : 0;
+}
+
+static void fill_by_distance(const struct zl_snapshot *s, const struct zl_snapshot_set *set, uint16_t *near,
+                             uint16_t *far) {
+    double limit_us = near_limit_us(s, set);
+    for (uint32_t i = 0; i < set->member_count; i++)
+        if (zl_near_round_trip_us(member_of(s, set, i)) <= limit_us)
+            *near++ = (uint16_t)i;
+        else
+            *far++ = (uint16_t)i;
+}
+
 static void fill_hash(const struct zl_snapshot *s, const struct zl_snapshot_set *set, uint16_t *table, uint32_t size,
                       struct zl_maglev_member *members) {
     for (uint32_t i = 0; i < set->member_count; i++)
@@ -149,10 +181,12 @@ static size_t measure_tables(struct zl_set_tables *set_tables, const struct zl_s
         set_tables->hash_size = zl_maglev_size(set->member_count, (*tables)++);
     set_tables->turn_count =
         set->lb == ZL_LB_ROUND_ROBIN && has_sums && set->member_count <= UINT16_MAX ? count_turns(s, set) : 0;
-    set_tables->local_count =
-        set->lb == ZL_LB_P2C_EWMA && !has_sums && set->member_count <= UINT16_MAX ? count_local(s, set) : 0;
+    bool may_prefer = set->lb == ZL_LB_P2C_EWMA && !has_sums && set->member_count <= UINT16_MAX;
+    set_tables->local_count = may_prefer ? count_local(s, set) : 0;
+    set_tables->near_count = may_prefer ? count_near(s, set) : 0;
     return (has_sums ? 2 * (size_t)set->member_count : 0) + round_up_to_even(set_tables->hash_size) +
-           round_up_to_even(set_tables->turn_count) + round_up_to_even(set_tables->local_count);
+           round_up_to_even(set_tables->turn_count) + round_up_to_even(set_tables->local_count) +
+           (set_tables->near_count > 0 ? round_up_to_even(set->member_count) : 0);
 }
 
 static uint16_t *fill_tables(struct zl_set_tables *set_tables, const struct zl_snapshot *s,
@@ -176,6 +210,11 @@ static uint16_t *fill_tables(struct zl_set_tables *set_tables, const struct zl_s
         fill_local(s, set, at);
         set_tables->local = at;
         at += round_up_to_even(set_tables->local_count);
+    }
+    if (set_tables->near_count > 0) {
+        fill_by_distance(s, set, at, at + set_tables->near_count);
+        set_tables->by_distance = at;
+        at += round_up_to_even(set->member_count);
     }
     return at;
 }

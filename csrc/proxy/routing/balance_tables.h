@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Tables that are computed once for each set of backends when a snapshot arrives, so that choosing a backend needs no
  * scan of the set: the order of a weighted round robin, running sums for weighted draws, a consistent hash table, and
- * the backends on this node. */
+ * the backends on this node and at this site. */
 #ifndef ZL_PROXY_BALANCE_TABLES_H
 #define ZL_PROXY_BALANCE_TABLES_H
 
@@ -15,11 +15,15 @@ struct zl_set_tables {
     const uint16_t *hash; /* hash: a Maglev table */
     /* p2c_ewma with equal weights: the members on this node, if others are elsewhere; else NULL */
     const uint16_t *local;
+    /* p2c_ewma with equal weights, if some members are clearly farther away than others: all members, the near ones
+     * first; else NULL */
+    const uint16_t *by_distance;
     /* unequal weights: running sum of weights, including this member; NULL: all weights are equal */
     const uint32_t *sums;
     uint32_t turn_count;
     uint32_t hash_size;
     uint32_t local_count;
+    uint32_t near_count;      /* 0: there is no `by_distance` */
     uint64_t oldest_since_ns; /* when the oldest member was added */
     uint64_t slow_until_ns;   /* end of the newest member's slow start */
 };

@@ -7,13 +7,18 @@
 #include <stdbool.h>
 
 #include "proxy/formats/snapshot.h"
+#include "proxy/routing/near.h"
 #include "proxy/routing/rate_limiter.h"
+#include "proxy/routing/release.h"
 
 struct zl_quota {
     struct zl_rate_limiter rates;
     /* by endpoint slot: clients with an open request, if the endpoint limits them; owned */
     _Atomic uint32_t *clients;
-    _Atomic uint32_t *held; /* by endpoint slot: requests that wait for a backend; owned */
+    _Atomic uint32_t *held;          /* by endpoint slot: requests that wait for a backend; owned */
+    struct zl_release *releases;     /* by endpoint slot; owned */
+    _Atomic uint32_t *released;      /* by backend slot: released requests that wait for its answer; owned */
+    struct zl_near_load *near_loads; /* by backend slot; owned */
 };
 
 /* Return ZL_OK or ZL_ENOMEM; call zl_quota_fini in both cases. */

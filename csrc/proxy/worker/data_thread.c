@@ -197,6 +197,7 @@ static void apply_routing(struct zl_thread *t, uint64_t epoch) {
     t->epoch = epoch;
     t->cache = t->shared->cache;
     t->balance.snapshot = &routing->snapshot;
+    t->balance.near_loads = t->shared->quota.near_loads;
     t->balance.balance_tables = routing->balance_tables.sets;
     t->tls.tickets = ticket_keys_of(t->shared, &routing->snapshot);
     t->balance.cursors = routing->cursors + (size_t)t->index * zl_snapshot_count(&routing->snapshot, ZL_SECTION_SETS);
@@ -210,7 +211,7 @@ static void apply_routing(struct zl_thread *t, uint64_t epoch) {
     zl_thread_exchanges_close_unrouted(t);
     t->recorder = zl_recorder_lane_at(t->shared->telemetry.recorder, t->block);
     t->log = t->shared->log != NULL ? &t->shared->log->queues[t->index] : NULL;
-    zl_resume_on_snapshot(t);
+    zl_resume_held(t);
     zl_tcp_on_snapshot(t);
     atomic_store_explicit(&t->counters->epoch_seen, epoch, memory_order_relaxed);
     atomic_store_explicit(&t->epoch_seen, epoch, memory_order_release);
@@ -281,6 +282,8 @@ void zl_thread_turn(struct zl_thread *t, uint64_t until_ns) {
         zl_cache_turn_run(t);
     if (!zl_list_is_empty(&t->exchanges->wait_queue.rushed))
         zl_resume_on_free_slot(t);
+    if (t->exchanges->wait_queue.is_releasing)
+        zl_resume_held(t);
     zl_resume_on_free_connection(t);
     if (t->loop.now_ns >= t->listeners->paused_until_ns)
         zl_listeners_resume(t);

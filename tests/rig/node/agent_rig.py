@@ -9,6 +9,7 @@ from zlayer.errors import NetworkError, RegistryUnavailableError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.edge.names import Names
 from zlayer.model.edge.routing import LeftOut, Routing, RoutingApplied
+from zlayer.model.edge.traffic import Arrivals
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.image import ImageConfig, StoredImage
 from zlayer.model.network import Attachment, Policy, PrivatePort
@@ -218,6 +219,9 @@ class FakeProxy:
 
     def held_requests(self) -> int:
         return self.held
+
+    def arrivals(self) -> Mapping[str, Arrivals]:
+        return {}
 
     def traffic(self) -> None:
         return None

@@ -276,6 +276,10 @@ class Agent:
         self._stats.send_now()
         self._routing.update_policy_soon()
 
+    def note_far_nodes(self, round_trips_s: Mapping[str, float]) -> None:
+        """Let the proxy prefer near replicas. `round_trips_s`: as `Routing.far_nodes`."""
+        self._routing.set_far_nodes(round_trips_s)
+
     def awaits_orders(self, service: Service) -> bool:
         """Whether the service must not start before the first orders: its standby may have taken over meanwhile. That
         matters on servers without a fence."""
@@ -585,11 +589,13 @@ class Agent:
         self._stats.note_purge(purge)
 
     async def _wake_missed_replicas(self) -> None:
-        """Poll for requests that wait for a sleeping replica, in case the data plane's event was lost."""
+        """Poll for requests that wait for a sleeping replica, in case the data plane's event was lost, and for surges
+        of requests."""
         while True:
             await self._clock.sleep(round_to_second(WAKE_CHECK_S))
             if self._proxy.held_requests() > 0:
                 self.note_held()
+            self._stats.report_surges()
             for allocation, replica in self._replicas.items():
                 if replica.awaits_request and (first := self._proxy.first_request(allocation)) is not None:
                     replica.note_request(first)

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from zlayer.model.edge.names import Names
 from zlayer.model.edge.routing import LeftOut, Routing, RoutingApplied
-from zlayer.model.edge.traffic import FirstRequest, RecentLatency, Traffic
+from zlayer.model.edge.traffic import Arrivals, FirstRequest, RecentLatency, Traffic
 from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
 
@@ -39,6 +39,9 @@ class Proxy(Protocol):
 
     def last_page_servers(self) -> frozenset[AllocationId]:
         """Return the draining replicas that have served pages whose files no other replica has."""
+
+    def arrivals(self) -> Mapping[str, Arrivals]:
+        """Return the requests of each endpoint whose service scales by them, by the endpoint's name."""
 
     def traffic(self) -> Traffic | None:
         """Return the traffic counters of every allocation; None while they cannot be read."""

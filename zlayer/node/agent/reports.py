@@ -16,13 +16,14 @@ from zlayer.config import LoopLimits
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.edge.cache import MAX_PURGES, AskedPurge
 from zlayer.model.edge.results import FailingEndpoint, FailingPath
-from zlayer.model.edge.traffic import Traffic, with_request_rates
+from zlayer.model.edge.traffic import Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats
 from zlayer.model.orders import Upstream
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.machine_meter import MachineMeter
+from zlayer.node.agent.surges_core import RateWindow, SurgeWatch
 from zlayer.node.agent.usage import UsageMeter
 from zlayer.node.runtime import Runtime, Usage
 
@@ -113,6 +114,9 @@ class StatsReporter:
         self._wake = Wakeup()
         self._routing_revision = 0
         self._traffic: Traffic | None = None
+        self._is_traffic_due = False
+        self._rates = RateWindow()
+        self._surges = SurgeWatch()
         self._due_at = 0.0  # when to renew the stats record's lease, even if no value has changed
         self._paused_until = 0.0
         self._sent: tuple[object, ...] | None = None
@@ -143,8 +147,13 @@ class StatsReporter:
 
     def send_now(self) -> None:
         """Send a record at once, with fresh traffic counters: a request waits for the servers' reaction."""
-        self._traffic, self._sent = None, None
+        self._is_traffic_due, self._sent = True, None
         self._wake.notify()
+
+    def report_surges(self) -> None:
+        """Send a record at once if the requests of a service that scales by them surge. Call this every second."""
+        if self._surges.observe(self._proxy.arrivals(), self._clock.now()):
+            self.send_now()
 
     async def turn(self) -> None:
         """Send a record when a draining replica, the routing or a listener changed, and before the lease expires."""
@@ -209,9 +218,10 @@ class StatsReporter:
     def _traffic_at(self, now: float) -> Traffic | None:
         """Return the traffic, read at most twice per renewal period: while replicas start or drain, many records are
         sent."""
-        if self._traffic is None or not self._traffic.at <= now < self._traffic.at + self._every_s / 2:
-            counters = self._proxy.traffic()
-            self._traffic = with_request_rates(self._traffic, counters) if counters is not None else None
+        is_fresh = self._traffic is not None and self._traffic.at <= now < self._traffic.at + self._every_s / 2
+        if self._is_traffic_due or not is_fresh:
+            counters, self._is_traffic_due = self._proxy.traffic(), False
+            self._traffic = self._rates.add_rates(counters) if counters is not None else None
         return self._traffic
 
     def _draining_open(self, now: float) -> tuple[AllocationId, ...]:

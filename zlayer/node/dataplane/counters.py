@@ -34,6 +34,8 @@ PROTOCOLS = {
 _TIMEOUTS = f"failures{layout.REASON_BACKEND_TIMEOUT}"
 _TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
 _RESULTS_END = layout.COUNTERS_ENDPOINT_FIELDS.index(_TIMEOUTS) + 1
+_HOLD_FULL = f"failures{layout.REASON_HOLD_FULL}"
+_STATUS_END = layout.COUNTERS_ENDPOINT_FIELDS.index("status5") + 1
 _HELD_END = layout.COUNTERS_ENDPOINT_FIELDS.index("held_open") + 1
 _CACHE_END = layout.COUNTERS_ENDPOINT_FIELDS.index("latency0")
 _KEY, _STATUS = map(layout.COUNTERS_ENDPOINT_FIELDS.index, ("key", "status0"))
@@ -212,14 +214,21 @@ class Counters:
         fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_TIMEOUTS_END], offset, key)
         return fields["status5"], fields["monitored"], fields[_TIMEOUTS], fields["refused"]
 
-    def held_requests(self, slot: int) -> tuple[int, int]:
-        """Return how many requests of the endpoint in this slot have ever waited for a backend, and how many wait
-        now.
+    def held_requests(self, slot: int) -> tuple[int, int, int]:
+        """Return how many requests of the endpoint in this slot have ever waited for a backend, how many wait now, and
+        how many were refused because too many waited.
         """
         key = self._words(self._head["endpoint_keys_offset"] + slot * 8, 1)[0]
         offset = self._head["endpoints_offset"] + slot * self._head["endpoint_stride"]
         fields = self._sum(layout.COUNTERS_ENDPOINT_FIELDS[:_HELD_END], offset, key)
-        return fields["held"], fields["held_open"]
+        return fields["held"], fields["held_open"], fields[_HOLD_FULL]
+
+    def arrivals(self, slot: int) -> tuple[int, int]:
+        """Return how many requests the endpoint in this slot has got, and how many of them are open. The node asks
+        every second, so the slot's key is not checked: a new endpoint may show the counts of the one before."""
+        offset = self._head["endpoints_offset"] + slot * self._head["endpoint_stride"]
+        fields = self._sum(layout.COUNTERS_ENDPOINT_FIELDS[:_STATUS_END], offset, None)
+        return sum(fields.values()) % 2**64, fields["open"] % 2**64
 
     def results(self, slot: int) -> tuple[int, int, int]:
         """Return how many requests of the endpoint in this slot got a status below 500, got a 5xx other than for the

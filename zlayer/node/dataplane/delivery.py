@@ -26,6 +26,7 @@ from zlayer.node.dataplane.filter import (
     fit_listeners,
     for_first_release,
     without_backend_details,
+    without_balancing_hints,
     without_switches,
 )
 from zlayer.node.dataplane.slots import assign_slots
@@ -67,12 +68,14 @@ class Delivery:
         self._is_first = False  # the first release's data plane runs and is about to be upgraded
         self._takes_names = True  # whether the running data plane accepts a snapshot with DNS names
         self._takes_details = True  # the same for what `without_backend_details` removes
+        self._takes_hints = True  # the same for `without_balancing_hints`
         self._takes_switches = True  # the same for `without_switches`
         self._reads_unready = True  # the same for `Routing.is_ready`
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
         self.endpoint_slots: dict[tuple[str, str, str], int] = {}
+        self.scaled_slots: dict[str, int] = {}  # of endpoints with `scales_by_requests`, by their name
         self.backend_slots: dict[int, tuple[Backend, int]] = {}
         self.last_file_slots: list[tuple[AllocationId, int]] = []  # of backends with `has_last_files`
 
@@ -86,7 +89,7 @@ class Delivery:
         self._reads_unready = reads_unready
         self._sent = None
         self._is_first = is_first
-        self._takes_names = self._takes_details = not is_first
+        self._takes_names = self._takes_details = self._takes_hints = not is_first
 
     @property
     def is_partial(self) -> bool:
@@ -114,7 +117,7 @@ class Delivery:
         served = fitting
         self._sent = None  # unknown until the answer comes: a lost answer does not undo the snapshot
         try:
-            reply = await self._send_with_details(fitting, counters)
+            reply = await self._send_with_hints(fitting, counters)
         except RoutingRefusedError as exc:
             if isinstance(exc, RoutingSetAsideError):  # checks would accept this snapshot; only workers refuse it
                 left_out = find_newer_endpoints(fitting)
@@ -158,7 +161,22 @@ class Delivery:
         return layout.SNAPSHOT_MAX_LISTENERS - 2 * len(self._names.listen)
 
     def _content(self, routing: Routing) -> object:
-        return routing.listeners, routing.transparent, routing.is_ready, self._certificates, self._names
+        from_agent = routing.transparent, routing.is_ready, routing.far_nodes
+        return routing.listeners, from_agent, self._certificates, self._names
+
+    async def _send_with_hints(self, routing: Routing, counters: Counters) -> Reply:
+        """Send the snapshot; without hints for the balancer if the data plane is too old for them."""
+        try:
+            return await self._send_with_details(routing, counters)
+        except RoutingRefusedError:
+            if not self._takes_hints or without_balancing_hints(routing) is routing:
+                raise
+        self._takes_hints = False
+        try:
+            return await self._send_with_details(routing, counters)
+        except RoutingRefusedError:
+            self._takes_hints = True  # the hints were not the reason
+            raise
 
     async def _send_with_details(self, routing: Routing, counters: Counters) -> Reply:
         """Send the snapshot; without details of backends if the data plane is too old for them."""
@@ -224,6 +242,9 @@ class Delivery:
             by_allocation.setdefault(backend.allocation, []).append(encoded.backend_slots[key])
         self.allocation_slots = by_allocation
         self.endpoint_slots = {encoded.endpoints[key]: slot for key, slot in encoded.endpoint_slots.items()}
+        routes = (route for listener in routing.listeners for route in listener.routes)
+        scaled = {(route.deployment, route.service, route.endpoint) for route in routes if route.scales_by_requests}
+        self.scaled_slots = {"/".join(name): slot for name, slot in self.endpoint_slots.items() if name in scaled}
         self.backend_slots = {key: (backend, encoded.backend_slots[key]) for key, backend in encoded.backends.items()}
         served = self.backend_slots.values()
         self.last_file_slots = [(backend.allocation, slot) for backend, slot in served if backend.has_last_files]
@@ -234,6 +255,8 @@ class Delivery:
         names, local_range = self._names if self._takes_names else Names(), self._local_range
         if not self._takes_details:
             routing = without_backend_details(routing)
+        if not self._takes_hints:
+            routing = without_balancing_hints(routing)
         if not self._takes_switches:
             routing = without_switches(routing)
         if not self._reads_unready:

@@ -18,7 +18,7 @@ from zlayer.config import ProxyLimits
 from zlayer.errors import DataPlaneError, ZlayerError
 from zlayer.model.edge.names import Names
 from zlayer.model.edge.routing import Backend, LeftOut, Listener, Routing, RoutingApplied
-from zlayer.model.edge.traffic import FirstRequest, RecentLatency, Traffic
+from zlayer.model.edge.traffic import Arrivals, FirstRequest, RecentLatency, Traffic
 from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
 from zlayer.node.dataplane import buffer_files, control, handover, layout, supervisor
@@ -311,6 +311,11 @@ class DataPlane:
     def held_requests(self) -> int:
         """Return how many requests wait for a backend or for the end of a pause."""
         return self._counters.held_open() if self._counters is not None else 0
+
+    def arrivals(self) -> Mapping[str, Arrivals]:
+        """Return the requests of each endpoint whose service scales by them, by the endpoint's name."""
+        counters, slots = self._counters, self._delivery.scaled_slots
+        return {name: Arrivals(*counters.arrivals(slot)) for name, slot in slots.items() if counters is not None}
 
     def traffic(self) -> Traffic | None:
         """Return the traffic of each allocation since the data plane started; None while the counters cannot be

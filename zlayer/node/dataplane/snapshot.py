@@ -14,6 +14,7 @@ from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
 from zlayer.node.dataplane import layout
 from zlayer.node.dataplane.snapshot_cache import cache_rules
+from zlayer.node.dataplane.snapshot_distances import Distances
 from zlayer.node.dataplane.snapshot_names import encode_names
 from zlayer.node.dataplane.snapshot_rules import RuleSections, canonical_hosts
 from zlayer.node.dataplane.snapshot_tls import TlsSections, no_tls, strictest_tls
@@ -104,7 +105,7 @@ class _Writer:
         self._strings = bytearray()
         self._blobs: dict[int, bytes | bytearray] = {layout.SECTION_STRINGS: self._strings}  # as bytes, not records
         self._string_at: dict[bytes, int] = {}
-        self._sets: dict[tuple[str, HashOn | None, tuple[tuple[int, int], ...], tuple[int, ...]], int] = {}
+        self._sets: dict[tuple[str, HashOn | None, tuple[tuple[int, int], ...], tuple[int, ...], int], int] = {}
         self._tls = TlsSections(certificates, self._add, self._bytes)
         self._rules = RuleSections(
             self._add, self._bytes, lambda name: endpoint_slots.get(_key(name), layout.SNAPSHOT_NONE)
@@ -113,6 +114,7 @@ class _Writer:
         backends = backends_by_key(routing)
         self._local_allocations = _find_local(backends.values(), local_range)
         self._transparent = routing.transparent
+        self._distances = Distances(routing.far_nodes)
         self._public_flags = 0 if routing.is_ready else layout.LISTENER_UNREADY
         self._backend_index = self._add_backends(backends, backend_slots)
         self._prefixes: dict[tuple[str, ...], tuple[int, int]] = {}
@@ -167,6 +169,7 @@ class _Writer:
             flags |= layout.BACKEND_LAST_RESORT if backend.is_last_resort else 0
             flags |= layout.BACKEND_OWN if backend.allocation in self._local_allocations else 0
             flags |= layout.BACKEND_TRANSPARENT if backend.allocation in self._transparent else 0
+            flags |= self._distances.flags_of(backend.address4)
             workload = _key(backend.workload) % _MAX_U32 + 1 if backend.workload else 0
             fields = (backend.port, family, flags, slots[key], backend.weight, workload)
             record = layout.SNAPSHOT_BACKEND.pack(key, address, *fields)
@@ -355,14 +358,14 @@ class _Writer:
             for backend in route.backends
             if backend.has_last_files and members
         )
-        identity = (route.lb, route.hash_on, members, leaving)
+        identity = (route.lb, route.hash_on, members, leaving, route.release_limit)
         if identity not in self._sets:
             first = len(self._sections[layout.SECTION_MEMBERS])
             for index in (*(index for index, _ in members), *leaving):
                 self._add(layout.SECTION_MEMBERS, layout.SNAPSHOT_MEMBER.pack(index))
             weight, rules = sum(weight for _, weight in members), self._set_rules(route.hash_on)
             record = layout.SNAPSHOT_SET.pack(
-                _LB[route.lb], first if members else 0, len(members), weight, *rules, len(leaving)
+                _LB[route.lb], first if members else 0, len(members), weight, *rules, len(leaving), route.release_limit
             )
             self._sets[identity] = self._add(layout.SECTION_SETS, record)
         return self._sets[identity]

@@ -72,10 +72,12 @@ def read_held_requests(
     """
     held_by_service: dict[tuple[str, str], HeldTraffic] = {}
     for endpoint in sorted(holding):
-        held, open_now = counters.held_requests(endpoints[endpoint]) if endpoint in endpoints else (0, 0)
+        held, open_now, refused = counters.held_requests(endpoints[endpoint]) if endpoint in endpoints else (0, 0, 0)
         if held:
             previous = held_by_service.get(endpoint[:2], HeldTraffic(*endpoint[:2]))
-            held_by_service[endpoint[:2]] = HeldTraffic(*endpoint[:2], previous.held + held, previous.open + open_now)
+            held_by_service[endpoint[:2]] = HeldTraffic(
+                *endpoint[:2], previous.held + held, previous.open + open_now, previous.refused + refused
+            )
     return tuple(held_by_service.values())
 
 

@@ -290,6 +290,29 @@ async def test_a_release_without_a_cache_forwards_all_requests_until_it_is_repla
                 ours.close()
 
 
+@pytest.mark.long
+async def test_a_release_without_distances_and_release_limits_serves_until_it_is_replaced(
+    without_cache: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new = binary_path()
+    monkeypatch.setenv("ZLAYER_DATAPLANE", str(without_cache))
+    async with http_backend() as near, http_backend() as far:
+        with running_plane() as plane:
+            ours = DataPlane(plane.folder, ProxyLimits(threads=1), SteadyClock(), lambda *_: None)
+            await ours.start()
+            near_backend = msgspec.structs.replace(backend(near.port), address4="", address6="::ffff:127.0.0.1")
+            both = route(near_backend, backend(far.port), lb="p2c_ewma", holds=True, release_limit=3)
+            hinted = msgspec.structs.replace(routing(plane.port, both), far_nodes={"127.0.0.0/24": 0.5})
+            assert (await ours.apply(hinted, NodeCertificates())).left_out == ()
+            assert {(await get(plane.port)).status for _ in range(40)} == {200}
+            sent_far = len(far.requests)
+            monkeypatch.setenv("ZLAYER_DATAPLANE", str(new))
+            await ours.upgrade(control.WorkerLimits(), why="a test")
+            assert {(await get(plane.port)).status for _ in range(40)} == {200}
+            assert len(far.requests) == sent_far > 0
+            ours.close()
+
+
 def _anonymous_kib(pid: int) -> int:
     """Pages of programs and libraries do not count: the kernel shares and drops them."""
     return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0])

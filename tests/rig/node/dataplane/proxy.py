@@ -95,6 +95,7 @@ def route(
     hidden: tuple[str, ...] = (),
     rules: HttpRules = NO_RULES,
     maintenance: Maintenance | None = None,
+    release_limit: int = 0,
 ) -> Route:
     """Return one endpoint of deployment `test`."""
     return Route(
@@ -122,6 +123,7 @@ def route(
         hidden=hidden,
         rules=rules,
         maintenance=maintenance,
+        release_limit=release_limit,
     )
 
 

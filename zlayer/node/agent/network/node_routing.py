@@ -105,6 +105,7 @@ class NodeRouting:
         self._behind_vpn: frozenset[AllocationId] = frozenset()
         self._conditions: tuple[frozenset[AllocationId], bool, bool] | None = None  # `_read_conditions`, as applied
         self._is_drained = False
+        self._far_nodes: dict[str, float] = {}
         self.can_serve: Callable[[], bool] = lambda: True  # False: visitors should use other nodes
         self.connections = DirectConnections(network, clock)
         self.applied: RoutingApplied | None = None
@@ -145,6 +146,11 @@ class NodeRouting:
             orders.routing.revision,
         )
         self._wake.notify()
+
+    def set_far_nodes(self, round_trips_s: Mapping[str, float]) -> None:
+        """Store `Routing.far_nodes`; the next turn applies them."""
+        self._far_nodes = dict(round_trips_s)
+        self._resend()
 
     def update_policy_soon(self) -> None:
         """Let the next turn update the isolation rules."""
@@ -256,7 +262,11 @@ class NodeRouting:
         try:
             complete = await self._ports.translate(routing, self._network.private_ports)
             complete = msgspec.structs.replace(
-                complete, listeners=(*complete.listeners, *machine), transparent=transparent, is_ready=is_ready
+                complete,
+                listeners=(*complete.listeners, *machine),
+                transparent=transparent,
+                is_ready=is_ready,
+                far_nodes=self._far_nodes,
             )
             certificates = self._unseal(self._certificates)
             if self._gate is not None:

@@ -7,7 +7,7 @@ missing list removes nothing.
 import asyncio
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
@@ -23,6 +23,7 @@ from zlayer.model.cluster import MESH_PORT, MeshPeer, MeshState
 from zlayer.model.ids import NodeId
 from zlayer.node.network.linux.change_monitor import ChangeMonitor
 from zlayer.node.network.node_mesh import mesh_core, path_mtu
+from zlayer.node.network.node_mesh.distances_core import Distance, update_distances
 from zlayer.node.network.node_mesh.mesh_core import MeshPlan, RepairResult
 from zlayer.node.network.wireguard import (
     Daemon,
@@ -65,6 +66,9 @@ class Mesh:
         self._planned_at = 0.0
         self._mtu = 0  # of the link; 0: unknown
         self._path_mtus: dict[str, int] | None = None  # path MTUs below the link's, by public key; None: not measured
+        self._distances: Mapping[str, Distance] = {}  # by the IPv4 range of the node's containers
+        # Called with the round trip in seconds to each node at another site, by that range, when it has changed
+        self.on_far_nodes: Callable[[Mapping[str, float]], None] = lambda _: None
         self._measure_now = Wakeup()
         self._measure_pause_s = 0.0
         self._endpoints_changed = Wakeup()  # other nodes are reached at new endpoints
@@ -122,19 +126,23 @@ class Mesh:
     async def measure(self) -> None:
         """Wait until the next measurement is due, then measure the path MTU to each node and have the routes set to it.
 
-        Raises OSError.
+        The same echoes show which nodes are far away. Raises OSError.
         """
         await self._measure_now.wait(self._measure_pause_s or None)
         addresses, link_mtu = mesh_core.mesh_addresses(self._plan) if self._plan is not None else {}, self._mtu
         if not addresses or not link_mtu:
             self._measure_pause_s = 0.0  # waits until `_measure_now` is set
             return
-        measured = await in_thread(path_mtu.measure, tuple(addresses.values()), link_mtu, self._config.mesh_echo_s)
+        ranges = mesh_core.container_ranges(self._plan) if self._plan is not None else {}
+        echoes = await in_thread(path_mtu.send_echoes, tuple(addresses.values()), link_mtu, self._config.mesh_echo_s)
+        measured = {address: echo.size for address, echo in echoes.items()}
+        round_trips_s = {address: echo.round_trip_s for address, echo in echoes.items()}
+        self._note_round_trips({ranges[key]: round_trips_s.get(address) for key, address in addresses.items()})
         previous = self._path_mtus or {}
         current = {key: measured.get(address, previous.get(key, link_mtu)) for key, address in addresses.items()}
         sizes = {key: size for key, size in current.items() if size < link_mtu}
         longest = self._config.repair_every_s
-        is_whole = len(measured) == len(addresses)
+        is_whole = len(measured) == len(addresses) and not any(one.is_in_doubt for one in self._distances.values())
         self._measure_pause_s = longest if is_whole else min(max(_FIRST_PAUSE_S, 2 * self._measure_pause_s), longest)
         if sizes != self._path_mtus and (measured or self._path_mtus is not None):
             for key in sizes.keys() ^ previous.keys() | {
@@ -146,6 +154,15 @@ class Mesh:
                 )
             self._path_mtus = sizes
             self._woken.notify()
+
+    def _note_round_trips(self, round_trips_s: Mapping[str, float | None]) -> None:
+        before = {subnet: one.far_s for subnet, one in self._distances.items() if one.far_s}
+        self._distances = update_distances(self._distances, round_trips_s)
+        far = {subnet: one.far_s for subnet, one in self._distances.items() if one.far_s}
+        if far != before:
+            shown = ", ".join(f"{subnet} {1000 * far_s:.0f} ms" for subnet, far_s in sorted(far.items())[:10])
+            log.info("far nodes changed", extra={"count": len(far), "round_trips": shown})
+            self.on_far_nodes(far)
 
     @property
     def has_link(self) -> bool:

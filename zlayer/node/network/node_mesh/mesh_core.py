@@ -125,6 +125,11 @@ def mesh_addresses(plan: MeshPlan) -> dict[str, str]:
     return {peer.public_key: _first_address(peer) for peer in plan.peers}
 
 
+def container_ranges(plan: MeshPlan) -> dict[str, str]:
+    """Return the IPv4 range of each other node's containers by the node's public key."""
+    return {peer.public_key: _range4(peer) for peer in plan.peers}
+
+
 def with_path_mtus(plan: MeshPlan, sizes: Mapping[str, int] | None, existing: Iterable[Route]) -> MeshPlan:
     """Return the plan with the path MTU of each route where it is below the link's. `sizes`: path MTUs by public key.
 
@@ -172,8 +177,12 @@ def compute_mtu(underlay_mtus: Collection[int]) -> int:
 
 
 def _first_address(peer: Peer) -> str:
+    return str(ip_network(_range4(peer)).network_address + 1)
+
+
+def _range4(peer: Peer) -> str:
     [prefix] = (text for text in peer.prefixes if ":" not in text)
-    return str(ip_network(prefix).network_address + 1)
+    return prefix
 
 
 def _allowed(prefix: str, mtu: int) -> int:
