@@ -13,6 +13,7 @@ from zlayer.control.replicas.restart import RestartController
 from zlayer.control.rollout.rollout import RolloutController
 from zlayer.control.scaling.autoscale import Autoscaler
 from zlayer.control.scaling.per_node import PerNodeController
+from zlayer.control.scaling.room import RoomController
 from zlayer.control.scaling.sleep import SleepController
 from zlayer.control.secrets.secret_rollout import SecretController
 from zlayer.control.status.decisions import Decisions
@@ -37,6 +38,7 @@ async def run_controllers(
     cron = CronController(tables, cache, clock, wall or WallClock(), config)
     restarter = RestartController(store, tables, cache, clock, config)
     autoscaler = Autoscaler(tables, cache, clock, config)
+    room = RoomController(tables, cache, clock, config)
     per_node = PerNodeController(tables, cache, clock)
     decisions = Decisions(store, tables, clock, config.rollout, config.store)
     secrets = SecretController(tables, cache, admission, config.rollout)
@@ -49,6 +51,7 @@ async def run_controllers(
         ("cron", cron.turn),
         ("restart", restarter.turn),
         ("autoscale", autoscaler.turn),
+        ("room", room.turn),
         ("per-node", per_node.turn),
         ("secrets", secrets.turn),
         ("sleep", sleeper.turn),

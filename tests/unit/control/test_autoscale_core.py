@@ -77,6 +77,8 @@ class Model:
             cpu_total_percent=100 * used * len(ready) if is_known else None,
             memory_percent=self.memory(len(ready)),
             rps=self._trembling(self.rps(self.now)),
+            measured_at=self.now,
+            over_s=3.0,
             at_limit=len(ready) if is_known and 100 * used >= LIMITS.full_percent else 0,
         )
 
@@ -130,6 +132,57 @@ def test_noise_changes_nothing_even_across_restarts(scale: AdaptiveScale, seed: 
     assert model.run(6000, restarts_at=range(500, 6000, 500)).changes == []
 
 
+def test_a_surge_goes_straight_to_its_need() -> None:
+    model = Model(RPS, rps=lambda now: 50.0 if now < 100 else 1000.0).run(600)
+    assert model.changes == [(105.0, 10)]
+
+
+def test_a_spike_in_one_measurement_is_no_surge() -> None:
+    assert Model(RPS, count=2, rps=lambda now: 400.0 if now == 100 else 150.0).run(300).changes == []
+
+
+def waves(*starts: float) -> Callable[[float], float]:
+    """Return a load that needs one replica, and ten for a minute from each start."""
+    return lambda now: 1000.0 if any(start <= now < start + 60 for start in starts) else 50.0
+
+
+def test_after_a_single_wave_replicas_leave_after_the_cooldown() -> None:
+    assert Model(RPS, rps=waves(100)).run(340).live.wanted == 1
+
+
+def test_after_a_second_wave_replicas_stay_for_five_minutes() -> None:
+    model = Model(RPS, rps=waves(100, 400)).run(410)
+    before = len(model.changes)
+    assert (model.run(750).live.wanted, len(model.changes)) == (10, before)
+    assert model.run(960).live.wanted == 1
+
+
+@pytest.mark.parametrize(("third_at", "kept"), [(3000, 10), (5000, 1)])
+def test_waves_are_forgotten_after_a_calm_hour(third_at: int, kept: int) -> None:
+    assert Model(RPS, rps=waves(100, 400, third_at)).run(third_at + 240).live.wanted == kept
+
+
+def test_a_service_that_yields_gets_no_further_replica() -> None:
+    model = Model(RPS, count=3, rps=lambda _: 1000.0)
+    model.live = msgspec.structs.replace(model.live, by="autoscale", is_yielding=True)
+    assert model.run(100).changes == []
+    model.live = msgspec.structs.replace(model.live, is_yielding=False)
+    assert model.run(110).live.wanted == 10
+
+
+@pytest.mark.parametrize(
+    ("aims", "wanted"), [(Targets(cpu_percent=70), 8), (Targets(concurrency=4), 20), (Targets(rps=7), 8)]
+)
+def test_held_requests_start_the_replicas_that_they_need(aims: Targets, wanted: int) -> None:
+    scale, live = AdaptiveScale(min=0, max=50, targets=aims), ScaleRecord(wanted=1, by="demand", reason="", at=0.0)
+    history, change = start_history(0.0), None
+    for second in (1, 2):
+        held = Load(replicas=0, rps=40.0, concurrency=40.0 * second, held=40 * second, measured_at=second, over_s=1.0)
+        history, change = decide_scale(history, live, scale, held, second, LIMITS)
+    assert change is not None
+    assert change.wanted == wanted
+
+
 # -- limits for any load ----------------------------------------------------------------------------------------------
 
 
@@ -152,12 +205,18 @@ loads = st.builds(
     memory_percent=st.none() | st.floats(0, 120),
     rps=st.none() | st.floats(0, 1e6),
     at_limit=st.integers(0, 30),
+    concurrency=st.none() | st.floats(0, 1e4),
+    held=st.integers(0, 1000),
+    measured_at=st.floats(0, 5000),
+    over_s=st.floats(0, 10),
+    warm_up_percent=st.floats(0, 500),
 )
 targets = st.builds(
     Targets,
     cpu_percent=st.none() | st.integers(1, 100),
     memory_percent=st.none() | st.integers(1, 100),
     rps=st.none() | st.integers(1, 10_000),
+    concurrency=st.none() | st.integers(1, 100),
 )
 
 
@@ -195,6 +254,7 @@ def test_any_load_stays_in_bounds(
                 (aims.cpu_percent, load.cpu_total_percent),
                 (aims.memory_percent, load.memory_percent),
                 (aims.rps, load.rps),
+                (aims.concurrency, load.concurrency),
             )
         )
         known_since = known_since if is_known else now
@@ -203,7 +263,8 @@ def test_any_load_stays_in_bounds(
         if change is None:
             continue
         assert live.wanted > 0
-        assert max(1, scale.min) <= change.wanted <= min(scale.max, 2 * live.wanted)
+        assert max(1, scale.min) <= change.wanted <= scale.max
+        assert change.wanted <= 2 * live.wanted or aims.counts_requests or load.held > 0
         assert change.wanted != live.wanted
         if change.wanted < live.wanted:
             assert is_known

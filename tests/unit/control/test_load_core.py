@@ -2,10 +2,10 @@
 
 import msgspec
 
-from zlayer.control.scaling.load_core import Load, compute_load, read_measurements
+from zlayer.control.scaling.load_core import Load, Measurements, compute_load, read_measurements
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView
-from zlayer.model.deployment import ImageSpec, Resources, Service
-from zlayer.model.edge.traffic import AllocationTraffic, Traffic
+from zlayer.model.deployment import AdaptiveScale, ImageSpec, Resources, Service, Targets
+from zlayer.model.edge.traffic import AllocationTraffic, HeldTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import AllocationUsage, NodeRecord, NodeStats
 
@@ -41,7 +41,8 @@ def test_replicas_of_all_nodes_count_together() -> None:
     seen = load(
         [view(1), view(2, N2)], stats(N1, 1), stats(N2, 2, 1)
     )  # the second proxy sends requests to both replicas
-    assert seen == Load(replicas=2, cpu_total_percent=196.0, memory_percent=50.0, rps=15.0, at_limit=2)
+    assert (seen.replicas, seen.cpu_total_percent, seen.memory_percent) == (2, 196.0, 50.0)
+    assert (seen.rps, seen.at_limit) == (15.0, 2)
     assert (seen.cpu_percent, seen.is_full) == (98.0, True)
 
 
@@ -67,3 +68,31 @@ def test_an_overloaded_replica_counts_with_its_load() -> None:
     assert busy.status is not None
     status = msgspec.structs.replace(busy.status, health="unhealthy", is_overloaded=True)
     assert load([msgspec.structs.replace(busy, status=status)], stats(N1, 1)) == load([busy], stats(N1, 1))
+
+
+SLEEPER = msgspec.structs.replace(WEB, scale=AdaptiveScale(min=0, targets=Targets(cpu_percent=70)))
+HELD = HeldTraffic("Shop", "web", 100, 30, rps=40.0, released_rps=10.0)
+
+
+def requests(*counts: AllocationTraffic, held: HeldTraffic | None = None) -> Measurements:
+    traffic = Traffic(at=30.0, generation=1, over_s=1.0, allocations=counts, held=(held,) if held else ())
+    return read_measurements([NodeStats(node=N1, at=30.0, traffic=traffic)], NODES)
+
+
+def test_a_held_request_counts_once() -> None:
+    measured = requests(AllocationTraffic(AllocationId("a1"), 50, open=10, rps=10.0), held=HELD)
+    seen = compute_load(SLEEPER, [view(1)], measured, 95.0)
+    assert (seen.rps, seen.concurrency, seen.held) == (40.0, 40.0, 30)
+
+
+def test_requests_that_wait_for_a_pause_an_update_or_a_crashing_replica_need_no_further_replica() -> None:
+    measured = requests(held=HELD)
+    assert compute_load(SLEEPER, [view(1)], measured, 95.0, is_paused=True).concurrency == 0
+    assert compute_load(WEB, [view(1)], measured, 95.0).concurrency == 0
+    assert compute_load(SLEEPER, [view(1, attempt=2)], measured, 95.0).concurrency == 0
+
+
+def test_refused_requests_count_as_open_and_streams_of_a_leaving_replica_do_not() -> None:
+    shed = AllocationTraffic(AllocationId("a1"), 50, open=4, rps=30.0, refused_rps=20.0)
+    streams = AllocationTraffic(AllocationId("a2"), 50, open=25)
+    assert compute_load(WEB, [view(1), view(2, draining_since=1.0)], requests(shed, streams), 95.0).concurrency == 64

@@ -20,8 +20,9 @@ from zlayer.control.rollout.startup_core import Others
 from zlayer.control.rollout.steady_core import is_steady
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import Endpoint, Health, ImageSpec, Service, Stop, TcpCheck, Update, Volume
+from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.node import NodeStats
+from zlayer.model.node import AllocationUsage, NodeStats
 from zlayer.model.records import RolloutRecord
 
 NODE = NodeId("n1")
@@ -176,6 +177,65 @@ def test_scaling_down_stops_unhealthy_replicas_then_the_highest_numbers() -> Non
         Drain(sick, "scaled to 2"),
         Drain(others[2], "scaled to 2"),
     )
+
+
+def busy(*, streams: dict[str, int], millicores: dict[str, int]) -> tuple[NodeStats, ...]:
+    counts = tuple(AllocationTraffic(AllocationId(key), count, open=count) for key, count in streams.items())
+    usage = (AllocationUsage(id=AllocationId(key), cpu_millicores=n, memory_bytes=1) for key, n in millicores.items())
+    traffic = Traffic(at=NOW, generation=1, allocations=counts)
+    return (msgspec.structs.replace(STATS[0], traffic=traffic, usage=tuple(usage)),)
+
+
+def test_the_autoscaler_removes_the_least_busy_replica() -> None:
+    views, stats = (view(1), view(2), view(3)), busy(streams={"new1": 1, "new2": 8}, millicores={"new3": 900})
+    assert actions(state(*views, stats=stats, is_autoscaled=True)) == (Drain(views[0], "scaled to 2"),)
+
+
+@pytest.mark.parametrize("more", [{"is_autoscaled": False}, {"spec": OWN}, {"is_network_shared": True}])
+def test_the_highest_number_leaves_where_numbers_matter(more: dict[str, object]) -> None:
+    views, stats = (view(1), view(2), view(3)), busy(streams={"new3": 8}, millicores={})
+    assert actions(state(*views, stats=stats, **{"is_autoscaled": True} | more)) == (Drain(views[2], "scaled to 2"),)
+
+
+def test_a_replica_yields_on_the_node_that_needs_the_room() -> None:
+    views, stats = (view(1, node="n2"), view(2), view(3)), busy(streams={"new1": 8}, millicores={})
+    given = state(*views, stats=stats, is_autoscaled=True, yields_on="n2")
+    assert actions(given) == (Drain(views[0], "scaled to 2"),)
+
+
+def with_long_drains(*views: AllocationView, **more: object) -> ServiceState:
+    open_ids = tuple(one.allocation.id for one in views if one.allocation.draining_since is not None)
+    stats = (msgspec.structs.replace(STATS[0], draining_open=open_ids),)
+    return state(*views, stats=stats, stop=Stop(drain_s=600.0), **more)
+
+
+def test_leaving_replicas_block_no_scale_up() -> None:
+    leaving = [view(number, draining_since=NOW) for number in (2, 3, 4, 5)]
+    assert actions(with_long_drains(view(1), *leaving, wanted=3)) == (Create(2), Create(3))
+
+
+def test_replicas_that_a_scale_down_left_behind_block_no_deploy() -> None:
+    leaving = [view(number, "old", draining_since=NOW - 1) for number in (2, 3, 4, 5)]
+    assert actions(with_long_drains(view(1, "old"), *leaving, wanted=1)) == (Create(1),)
+
+
+def test_a_long_drain_delays_the_next_step_of_an_update_only_briefly() -> None:
+    given = with_long_drains(view(1), view(1, "old", draining_since=NOW), view(2, "old"))
+    assert actions(given, NOW + 44.0) == ()
+    assert next_rollout_step(given, NOW + 44.0, LIMITS).wake_at == NOW + 45.0
+    assert actions(given, NOW + 45.0) == (Create(2),)
+
+
+def test_with_recreate_no_replica_starts_in_place_of_a_leaving_one() -> None:
+    spec = msgspec.structs.replace(SPEC, update=Update(strategy="recreate"))
+    assert actions(with_long_drains(view(1, draining_since=NOW - 100), wanted=1, spec=spec)) == ()
+
+
+def test_the_deadline_does_not_run_while_a_new_replica_waits_for_the_room_of_a_draining_one() -> None:
+    views = (view(1, health=None, node=None, unplaced="memory"), view(1, "old"), view(2, "old", draining_since=NOW))
+    given = with_long_drains(*views, wanted=1, can_roll_back=True)
+    assert next_rollout_step(given, NOW + 400.0, LIMITS).roll_back
+    assert not next_rollout_step(msgspec.structs.replace(given, awaits_room=True), NOW + 400.0, LIMITS).roll_back
 
 
 def test_scaling_up_uses_the_lowest_free_numbers() -> None:

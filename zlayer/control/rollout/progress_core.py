@@ -37,7 +37,8 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
     available = sum(is_available(view, state, now) for view in groups.current)
     if available > record.available:
         record = msgspec.structs.replace(record, available=available, progress_at=now)
-    waits_for_drains = record.state == "rolling" and 0 < available == len(groups.current)
+    without_room = sum(view.allocation.node is None for view in groups.current) if state.awaits_room else 0
+    waits_for_drains = record.state == "rolling" and 0 < available + without_room == len(groups.current)
     # The progress is recorded twice per deadline, not in every turn
     if waits_for_drains and now >= record.progress_at + _allowed_s(state) / 2:
         record = msgspec.structs.replace(record, progress_at=now)
@@ -45,7 +46,7 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         record = msgspec.structs.replace(record, state="rolling", is_unproven=False, started_at=now, progress_at=now)
     if record.state not in ("rolling", "failed"):
         return record, ""
-    if state.site is None and _is_finished(state, groups, goal, now):
+    if state.site is None and _is_finished(state, groups, goal, record, now):
         record = msgspec.structs.replace(record, progress_at=now, is_unproven=goal == 0)
         if state.rolled_back_from is not None:
             return msgspec.structs.replace(record, state="rolled-back"), ""
@@ -146,12 +147,14 @@ def _cannot_start(view: AllocationView, record: RolloutRecord, spec: Service | N
     return status.exit.at >= record.started_at and (not status.exit.temporary or is_given_up(view, spec))
 
 
-def _is_finished(state: ServiceState, groups: Groups, goal: int, now: float) -> bool:
+def _is_finished(state: ServiceState, groups: Groups, goal: int, record: RolloutRecord, now: float) -> bool:
     if state.spec is None or len(groups.current) != goal:
         return False
     if groups.old or groups.unneeded or groups.evicted or groups.duplicates:
         return False
-    if any(view.allocation.workload != state.workload for view in groups.draining):
+    # Replicas that were draining before, for example after a scale-down, are not part of this rollout
+    replaced = (view for view in groups.draining if (view.allocation.draining_since or 0.0) >= record.started_at)
+    if any(view.allocation.workload != state.workload for view in replaced):
         return False
     if state.spec.health.check is None:  # without a check, only time shows that the process keeps running
         return all(view.allocation.desired == "frozen" or is_available(view, state, now) for view in groups.current)

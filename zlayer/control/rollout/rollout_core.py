@@ -1,9 +1,9 @@
 """Decides the next step of one service towards its desired state. Pure: rollout.py writes the result.
 
 Rolling: new replicas start beside the old ones, at most `update.max_parallel` more than wanted. An old replica drains
-only when enough good ones remain, and stops when it has drained. Recreate: all old replicas stop before the first new
-one starts, but not before every new one is prepared. Every step follows from records alone, so that an interrupted step
-continues with the next call, also in another process.
+only when enough good ones remain, and stops when it has drained; a long drain blocks no new one (leaving_core.py).
+Recreate: all old replicas stop before the first new one starts, but not before every new one is prepared. Every step
+follows from records alone, so that an interrupted step continues with the next call, also in another process.
 
 A replica that writes to its own volume, or to one that its image declares, stops before its successor (the next replica
 with the same number) starts, whatever the strategy. Rolling then replaces `update.max_parallel` replicas at a time,
@@ -45,6 +45,7 @@ from zlayer.control.replicas.readiness_core import (
     why_unknown,
     yield_ends_at,
 )
+from zlayer.control.rollout.leaving_core import count_free_places, list_pacing_ends, order_for_leaving
 from zlayer.control.rollout.progress_core import deadline_of, update_progress
 from zlayer.control.rollout.service_core import (
     Groups,
@@ -246,10 +247,7 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
     if state.spec is None:
         return [(view, "no longer declared") for view in groups.old]
     excess = len(groups.current) - goal
-    current = sorted(
-        groups.current,
-        key=lambda view: (is_healthy(view), -view.allocation.replica, -view.allocation.created_at),
-    )
+    current = order_for_leaving(groups.current, state) if excess > 0 else groups.current
     stopping = [(view, f"scaled to {goal}") for view in current[: max(0, excess)]]
     staying = current[max(0, excess) :]
     # With a node, a replica of the failed revision would start before its successor, and may convert the data
@@ -302,7 +300,9 @@ def _replaceable_replicas(
 
 def _stop_order(view: AllocationView, state: ServiceState) -> tuple[bool, ...]:
     """Sort key for old replicas: those that serve nobody stop first; equal ones in order of their numbers."""
-    return is_healthy(view), not is_untried(view, state), view.allocation.node not in state.drained
+    node = view.allocation.node
+    is_elsewhere = state.yields_on not in (None, node)
+    return is_healthy(view), not is_untried(view, state), node not in state.drained, is_elsewhere
 
 
 def _is_unprepared(view: AllocationView) -> bool:
@@ -350,11 +350,7 @@ def _replicas_to_create(
             return [Create(number, is_prepared=True) for number in numbers]
         missing -= len(stopping)  # with `recreate`, a successor is created only after its predecessor has stopped
     else:
-        span_s = state.stop.grace_s + limits.stop_margin_s
-        stopping = [view for view in groups.stopping if not is_due(_occupies_until(view, state, limits), now, span_s)]
-        other_stops = len(groups.evicted) + len(groups.draining) + len(groups.duplicates)
-        occupied = len(groups.current) + len(groups.old) + other_stops + len(stopping)
-        missing = min(missing, goal + state.spec.update.max_parallel - occupied)
+        missing = min(missing, count_free_places(state, groups, goal, now, limits))
     successors: list[Create] = []
     if state.has_own_data:
         others = [*groups.old, *groups.evicted, *groups.duplicates, *groups.draining, *groups.stopping]
@@ -365,11 +361,6 @@ def _replicas_to_create(
         successors = [Create(number, is_prepared=True) for number in numbers if number in replaceable]
         numbers = [number for number in numbers if number not in occupied_numbers]
     return [*successors, *(Create(number) for number in numbers[: max(0, missing)])]
-
-
-def _occupies_until(view: AllocationView, state: ServiceState, limits: RolloutLimits) -> float:
-    """Return until when a stopping allocation counts as one of the running ones."""
-    return (view.allocation.stopped_at or 0.0) + state.stop.grace_s + limits.stop_margin_s
 
 
 def _kept_until(view: AllocationView, limits: RolloutLimits) -> float:
@@ -388,7 +379,7 @@ def _wake_at(
     times = [drain_ends_at(view, state.stop) for view in groups.draining]
     times += [yield_ends_at(view, state.stop) for view in groups.old if view.allocation.yielding_since is not None]
     times += [gone_at(view, state.stop) for view in groups.stopping]
-    times += [_occupies_until(view, state, limits) for view in groups.stopping]
+    times += list_pacing_ends(state, groups, now, limits)
     times += [_kept_until(view, limits) for view in groups.gone]
     times += [state.gate.ask_at] if state.gate.ask_at is not None else []
     if state.spec is not None:

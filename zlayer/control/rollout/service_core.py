@@ -41,6 +41,10 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     has_stopping_dependents: bool = False  # its replicas stop after theirs
     others: Others = Others()  # how far the other services of the revision have started
     site: SiteCheck | None = None  # its public URL has yet to answer with the other services of the revision
+    is_autoscaled: bool = False  # the autoscaler has set `wanted`
+    is_network_shared: bool = False  # its replicas and those of another service use the same networks, by number
+    yields_on: NodeId | None = None  # see ScaleRecord
+    awaits_room: bool = False  # a replica of the deployment drains, whose room a replica without a node may get
 
     @property
     def has_own_data(self) -> bool:

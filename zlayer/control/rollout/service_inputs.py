@@ -45,7 +45,20 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
         has_stopping_dependents=_has_stopping_dependents(snapshot, name),
         site=revision.value.sites.get(name) if revision is not None else None,
+        is_autoscaled=scale is not None and scale.value.by == "autoscale",
+        is_network_shared=any(other.network.share == name for other in record.spec.services.values()),
+        yields_on=scale.value.yields_on if scale is not None else None,
+        awaits_room=_awaits_room(snapshot, name),
     )
+
+
+def _awaits_room(snapshot: DeploymentSnapshot, name: str) -> bool:
+    """Return whether a replica has no node while one of its own service, or of a service that yields, drains."""
+    if all(view.allocation.node is not None for view in snapshot.views.get(name, ())):
+        return False
+    names = {name, *(other for other, scale in snapshot.scales.items() if scale.value.is_yielding)}
+    allocations = (view.allocation for other in names for view in snapshot.views.get(other, ()))
+    return any(one.draining_since is not None and one.desired != "stopped" for one in allocations)
 
 
 def _has_stopping_dependents(snapshot: DeploymentSnapshot, name: str) -> bool:

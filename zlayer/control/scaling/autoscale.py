@@ -1,13 +1,16 @@
 """Measures the load of each service that has targets, and writes the number of replicas that autoscale_core decides."""
 
 import logging
+from collections.abc import Mapping
 from typing import TypeAlias
 
+from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.metrics import counter
 from zlayer.config import Config
 from zlayer.control.scaling.autoscale_core import Change, LoadHistory, decide_scale, has_targets, start_history
-from zlayer.control.scaling.load_core import compute_load, read_measurements
+from zlayer.control.scaling.load_core import Attempt, Load, Measurements, attempt_of, compute_load, read_measurements
+from zlayer.control.scaling.warm_up_core import find_warmed_up
 from zlayer.model.deployment import AdaptiveScale, Service
 from zlayer.model.records import Decision, DeploymentRecord, ScaleRecord
 from zlayer.store import Record, Tables, WatchCache, replica_views
@@ -15,6 +18,9 @@ from zlayer.store import Record, Tables, WatchCache, replica_views
 log = logging.getLogger(__name__)
 
 _Key: TypeAlias = tuple[str, str]  # deployment's key, service
+_Services: TypeAlias = Mapping[_Key, tuple[Record[DeploymentRecord], Service, AdaptiveScale]]
+# Pause between two evaluations, for each node: every node reports, and an evaluation reads the reports of all
+_PAUSE_S = 0.005
 _EVENTS = counter(
     "zlayer_scale_events", "Changes of the number of replicas by the autoscaler", ("deployment", "service", "direction")
 )
@@ -29,18 +35,38 @@ class Autoscaler:
         self._clock = clock
         self._config = config
         self._histories: dict[_Key, LoadHistory] = {}
+        self._warmed_up: dict[_Key, frozenset[Attempt]] = {}
+        self._reported: Wakeup = cache.changed(tables.stats)
 
     async def turn(self) -> None:
-        """Evaluate all services once, then wait."""
+        """Evaluate all services once, then wait: for `every_s`, or until a proxy reports requests that may surge."""
         await self.run_once()
-        await self._clock.sleep(round_to_second(self._config.autoscale.every_s))
+        every_s = self._config.autoscale.every_s
+        due_at = self._clock.now() + round_to_second(every_s)
+        services = {} if self._cache.is_stale else scaled_services(self._cache, self._tables)
+        if not any(_can_surge(scale) for _, _, scale in services.values()):
+            await self._clock.sleep(round_to_second(every_s))
+            return
+        await self._clock.sleep(min(every_s, _PAUSE_S * len(self._cache.snapshot(self._tables.stats))))
+        while (left_s := due_at - self._clock.now()) > 0 and await self._reported.wait(min(left_s, every_s)):
+            if self._cache.is_stale or self._has_requests():
+                return
+
+    def _has_requests(self) -> bool:
+        reports = (record.value.traffic for record in self._cache.snapshot(self._tables.stats).values())
+        return any(
+            any(one.rps or one.open for one in traffic.allocations) or any(one.open for one in traffic.held)
+            for traffic in reports
+            if traffic is not None
+        )
 
     async def run_once(self) -> None:
         """Set the number of replicas of each service that has targets."""
         if self._cache.is_stale:
             return  # the store's state is unknown, not empty
-        services = self._scaled_services()
+        services = scaled_services(self._cache, self._tables)
         self._histories = {key: history for key, history in self._histories.items() if key in services}
+        self._warmed_up = {key: replicas for key, replicas in self._warmed_up.items() if key in services}
         if not services:
             return
         tables, cache, now, limits = self._tables, self._cache, self._clock.now(), self._config.autoscale
@@ -48,25 +74,26 @@ class Autoscaler:
         measurements = read_measurements(
             stats, {record.value.id: record.value for record in cache.snapshot(tables.nodes).values()}
         )
-        scales, views = cache.snapshot(tables.scale), replica_views(cache, tables)
+        scales = cache.snapshot(tables.scale)
         for key, (record, service, scale) in services.items():
             current = scales.get(key)
             if current is None:
                 continue
-            load = compute_load(service, views.get(key, ()), measurements, limits.full_percent)
+            load = self._measure(key, service, measurements, now)
             history, change = decide_scale(
                 self._histories.get(key) or start_history(now), current.value, scale, load, now, limits
             )
             if change is None or await self._write_scale(record, service.name, current, change, now):
                 self._histories[key] = history
 
-    def _scaled_services(self) -> dict[_Key, tuple[Record[DeploymentRecord], Service, AdaptiveScale]]:
-        return {
-            (record.key[0], name): (record, service, service.scale)
-            for record in self._cache.snapshot(self._tables.deployments).values()
-            for name, service in record.value.spec.services.items()
-            if not record.value.deleting and isinstance(service.scale, AdaptiveScale) and has_targets(service.scale)
-        }
+    def _measure(self, key: _Key, service: Service, measurements: Measurements, now: float) -> Load:
+        limits, views = self._config.autoscale, replica_views(self._cache, self._tables).get(key, ())
+        before = self._warmed_up.get(key, frozenset())
+        self._warmed_up[key] = find_warmed_up(before, service, views, measurements, now, limits)
+        warming = set(map(attempt_of, views)) - self._warmed_up[key]
+        pause = self._cache.find(self._tables.pauses, *key).value
+        is_paused = pause is not None and pause.hold_s > 0
+        return compute_load(service, views, measurements, limits.full_percent, warming=warming, is_paused=is_paused)
 
     async def _write_scale(
         self, record: Record[DeploymentRecord], service: str, current: Record[ScaleRecord], change: Change, now: float
@@ -74,7 +101,14 @@ class Autoscaler:
         """Write the new number. Returns False when another writer changed the service first: its change takes
         precedence."""
         tables, before = self._tables, current.value.wanted
-        wanted = ScaleRecord(wanted=change.wanted, by="autoscale", reason=change.reason, at=now, memory=change.memory)
+        wanted = ScaleRecord(
+            wanted=change.wanted,
+            by="autoscale",
+            reason=change.reason,
+            at=now,
+            memory=change.memory,
+            is_yielding=current.value.is_yielding,
+        )
         decision = Decision(
             at=now,
             kind="scaled",
@@ -92,3 +126,22 @@ class Autoscaler:
         _EVENTS.labels(record.value.spec.name, service, direction).inc()
         log.info("service scaled", extra={"deployment": record.key[0], "service": service, "why": decision.message})
         return True
+
+
+def scaled_services(cache: WatchCache, tables: Tables) -> _Services:
+    """Return each service that has targets, with its deployment and its scale."""
+
+    def find(_: object) -> _Services:
+        return {
+            (record.key[0], name): (record, service, service.scale)
+            for record in cache.snapshot(tables.deployments).values()
+            for name, service in record.value.spec.services.items()
+            if not record.value.deleting and isinstance(service.scale, AdaptiveScale) and has_targets(service.scale)
+        }
+
+    return cache.memoize("scaled services", (tables.deployments,), find)
+
+
+def _can_surge(scale: AdaptiveScale) -> bool:
+    """Return whether the proxies' counts can add replicas: by a target, or as held requests."""
+    return scale.targets.counts_requests or scale.min == 0

@@ -3,7 +3,8 @@
 The need is the service's total cpu time, or its requests, divided by what one replica should take. It is smoothed,
 since load is noisy. The number of replicas grows as soon as the need exceeds it by a tenth. It shrinks to the highest
 need of a whole cooldown if that leaves a tenth to spare. Between the two limits nothing changes, however much the load
-fluctuates.
+fluctuates. A surge of requests does not wait for the smoothing (surge_core.py), and load that comes in waves keeps its
+replicas longer (waves_core.py).
 
 Two kinds of load do not show the need. Replicas at their cpu limit hide how much more they would use: then the number
 doubles. Memory often does not depend on the number of replicas: so it adds one replica at a time, and none after a
@@ -17,12 +18,15 @@ import msgspec
 from zlayer.config import AutoscaleLimits
 from zlayer.control.replicas.readiness_core import is_due
 from zlayer.control.scaling.load_core import Load
+from zlayer.control.scaling.surge_core import Need, Surge, follow_surge
+from zlayer.control.scaling.waves_core import Peaks, Waves, add_peak, note_change, note_need, note_wave, remembered_need
 from zlayer.model.deployment import AdaptiveScale, Targets
 from zlayer.model.records import MemoryMark, ScaleRecord
 
 _ROUNDED = 0.99  # a need of 2.01 replicas counts as 2: falling load approaches its final value slowly
 # Share of the expected change of memory per replica; below that, memory does not depend on the number of replicas
 _MOVED = 0.25
+_MOMENT_S = 0.001
 
 
 class LoadHistory(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,7 +38,9 @@ class LoadHistory(msgspec.Struct, frozen=True, kw_only=True):
     updated_at: float
     load: Load | None = None  # smoothed
     full_since: float | None = None  # since then, without a break, most replicas are at their cpu limit
-    peaks: tuple[tuple[float, float], ...] = ()  # start and highest need of each tenth of the cooldown
+    peaks: Peaks = ()  # of the cooldown
+    surge: Surge = Surge()
+    waves: Waves = Waves()
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -70,23 +76,46 @@ def decide_scale(
 ) -> tuple[LoadHistory, Change | None]:
     """Return the updated history, and the change to make. `current`: the desired number now."""
     history = _update_history(history, current, scale, measured, now, limits)
-    load = history.load
-    if load is None or current.wanted == 0 or is_held(current, scale, now):
+    load, count = history.load, current.wanted
+    if load is None or count == 0 or is_held(current, scale, now):
+        return msgspec.structs.replace(history, surge=Surge()), None
+    surge, surging = follow_surge(history.surge, count, scale.targets, measured, now, limits)
+    history = msgspec.structs.replace(history, surge=surge)
+    if surge.since is not None and count == scale.clamp(count):
+        return history, None  # the next measurement shows the whole need, which the average only begins to show
+    proposal = _for_surge(surging) or _scale_up(history, current, scale, measured, now, limits)
+    if proposal is None and (lower := _scale_down(history, current, scale, measured, now, limits)) is not None:
+        history, proposal = _keep_for_waves(history, count, lower, now, limits)
+    goal, why = proposal or (count, "")
+    goal = max(1, scale.min, min(goal, count if current.is_yielding else goal, scale.max))
+    if goal == count:
         return history, None
-    goal, why = (
-        _scale_up(history, current, scale, measured, now, limits)
-        or _scale_down(history, current, scale, measured, now, limits)
-        or (0, "")
-    )
-    goal = max(1, scale.min, min(goal or current.wanted, scale.max))
-    if goal == current.wanted:
-        return history, None
-    next_history = msgspec.structs.replace(history, stable_since=now, peaks=())
-    if history.full_since is not None:  # replicas at their cpu limit hid the real load: start a new measurement
-        next_history = msgspec.structs.replace(start_history(now), full_since=history.full_since)
+    waves = note_change(history.waves, count, goal, now, limits)
+    next_history = msgspec.structs.replace(history, stable_since=now, peaks=(), waves=waves)
+    # The load before a surge no longer counts, and replicas at their cpu limit hid the real load: measure again
+    if surging is not None or history.full_since is not None:
+        next_history = msgspec.structs.replace(next_history, smoothed_since=now, load=None)
     return next_history, Change(
         goal, why or f"its scale is from {scale.min} to {scale.max}", _memory_mark(current, load, scale.targets)
     )
+
+
+def _for_surge(need: Need | None) -> tuple[int, str] | None:
+    return None if need is None else (math.ceil(need.replicas * _ROUNDED), need.why)
+
+
+def _keep_for_waves(
+    history: LoadHistory, count: int, lower: tuple[int, str], now: float, limits: AutoscaleLimits
+) -> tuple[LoadHistory, tuple[int, str] | None]:
+    """Return the history, and what remains of a scale-down when the need of recent waves is kept."""
+    need = remembered_need(history.waves, now, limits)
+    goal = math.ceil(need * _ROUNDED)
+    if goal <= lower[0]:
+        return history, lower
+    history = msgspec.structs.replace(history, waves=note_wave(history.waves, now))
+    if goal >= count or need > count * (1 - limits.spare):
+        return history, None
+    return history, (goal, f"the highest need of the last {limits.wave_memory_s:g} s, because the load comes in waves")
 
 
 def _has_passed(at: float, now: float, span_s: float) -> bool:
@@ -105,9 +134,7 @@ def _update_history(
     limits: AutoscaleLimits,
 ) -> LoadHistory:
     passed_s = max(0.0, now - history.updated_at)
-    weight = max(
-        1 - math.exp(-passed_s / limits.smooth_s), passed_s / max(now - history.smoothed_since, limits.every_s)
-    )
+    weight = max(1 - math.exp(-passed_s / limits.smooth_s), passed_s / max(now - history.smoothed_since, _MOMENT_S))
     # A plain mean at first, so that no sample counts for more than the others
     load = _smooth_load(history.load, measured, min(1.0, weight))
     full_since = history.full_since
@@ -118,14 +145,13 @@ def _update_history(
         return msgspec.structs.replace(
             history, stable_since=now, updated_at=now, load=load, full_since=full_since, peaks=()
         )
-    span_s = scale.cooldown_s / 10
-    need, _ = _needed_replicas(load, scale.targets)
-    peaks = tuple(peak for peak in history.peaks if peak[0] + span_s > now - scale.cooldown_s)
-    if peaks and now < peaks[-1][0] + span_s:
-        peaks = (*peaks[:-1], (peaks[-1][0], max(need, peaks[-1][1])))
-    else:
-        peaks = (*peaks, (now, need))
-    return msgspec.structs.replace(history, updated_at=now, load=load, full_since=full_since, peaks=peaks)
+    # Cpu time that may be a warm-up adds no replica, but keeps one: it may be work as well
+    all_cpu = (load.cpu_total_percent or 0.0) + measured.warm_up_percent
+    need, _ = _needed_replicas(msgspec.structs.replace(load, cpu_total_percent=all_cpu), scale.targets)
+    peaks, waves = add_peak(history.peaks, need, now, scale.cooldown_s), history.waves
+    if now >= history.smoothed_since + limits.settle_s:  # the mean of the first samples is too noisy to be kept
+        waves = note_need(waves, need, now, limits)
+    return msgspec.structs.replace(history, updated_at=now, load=load, full_since=full_since, peaks=peaks, waves=waves)
 
 
 def _is_known(load: Load, targets: Targets) -> bool:
@@ -133,6 +159,7 @@ def _is_known(load: Load, targets: Targets) -> bool:
         (targets.cpu_percent, load.cpu_total_percent),
         (targets.memory_percent, load.memory_percent),
         (targets.rps, load.rps),
+        (targets.concurrency, load.concurrency),
     )
     return load.replicas > 0 and all(target is None or value is not None for target, value in wanted)
 
@@ -148,6 +175,7 @@ def _smooth_load(before: Load | None, load: Load, weight: float) -> Load:
         cpu_total_percent=mean(before.cpu_total_percent, load.cpu_total_percent),
         memory_percent=mean(before.memory_percent, load.memory_percent),
         rps=mean(before.rps, load.rps),
+        concurrency=mean(before.concurrency, load.concurrency),
     )
 
 
@@ -162,6 +190,9 @@ def _needed_replicas(load: Load, targets: Targets) -> tuple[float, str]:
         needs.append((load.cpu_total_percent / targets.cpu_percent, why))
     if targets.rps is not None and load.rps is not None:
         needs.append((load.rps / targets.rps, f"{load.rps / each:.3g} requests/s each, target {targets.rps}"))
+    if targets.concurrency is not None and load.concurrency is not None:
+        why = f"{load.concurrency / each:.3g} open requests each, target {targets.concurrency}"
+        needs.append((load.concurrency / targets.concurrency, why))
     return max(needs)
 
 
@@ -177,6 +208,9 @@ def _scale_up(
     load, count, targets = history.load, current.wanted, scale.targets
     if load is None or not _has_passed(max(history.smoothed_since, current.at), now, limits.settle_s):
         return None
+    if load.concurrency is not None and measured.concurrency is not None:
+        # A queue that has been worked off stays in the average for a while, but needs no replicas
+        load = msgspec.structs.replace(load, concurrency=min(load.concurrency, measured.concurrency))
     need, why = _needed_replicas(load, targets)
     is_full = history.full_since is not None and _has_passed(history.full_since, now, limits.settle_s)
     if targets.cpu_percent is not None and is_full and measured.is_full and measured.replicas >= count:

@@ -1,7 +1,8 @@
 """Keeps the scheduler's index of nodes in step with the watch cache. A turn costs as much as has changed, plus one pass
 over the nodes."""
 
-from collections.abc import Collection, Mapping
+import contextlib
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from zlayer.config import SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity
@@ -9,7 +10,7 @@ from zlayer.control.scheduler.node_index_core import NodeIndex, Reservation
 from zlayer.control.scheduler.placement_core import requested_resources, takes_place
 from zlayer.model.allocation import Allocation
 from zlayer.model.editions import FIRST_EDITION, EditionRecord, find_edition_conflict
-from zlayer.model.ids import NodeId
+from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import ARRIVING, NodeRecord
 from zlayer.model.records import DeploymentRecord
 from zlayer.store import CLUSTER, Record, Tables, WatchCache, allocation_spec
@@ -57,6 +58,19 @@ class Occupancy:
         for key in [key for key in self._stopping if (one := statuses.get(key)) and one.value.phase == "stopped"]:
             self._remove_allocation(key)
         return self._index
+
+    @contextlib.contextmanager
+    def without(self, allocations: Iterable[AllocationId]) -> Iterator[NodeIndex]:
+        """Yield the updated index as it would be without these allocations."""
+        index = self.update()
+        absent = [counted for key in allocations if (counted := self._reservations.get((key,))) is not None]
+        for node, reservation in absent:
+            index.remove(node, reservation)
+        try:
+            yield index
+        finally:
+            for node, reservation in absent:
+                index.add(node, reservation)
 
     def is_preview(self, allocation: Allocation) -> bool:
         """Return whether the allocation belongs to a preview."""

@@ -57,6 +57,20 @@ class _WaitingAllocations(msgspec.Struct, frozen=True):
     allocations: dict[AllocationId, Record[Allocation]]
 
 
+def pending_replica(allocation: Allocation, service: Service, *, is_preview: bool) -> PendingReplica:
+    """Return what placement_core needs to know of an allocation without a node."""
+    return PendingReplica(
+        id=allocation.id,
+        deployment=allocation.deployment,
+        service=service,
+        is_prepared=takes_place(allocation, service),
+        replica=allocation.replica,
+        workload=allocation.workload,
+        inherits_data=allocation.inherits_data,
+        is_preview=is_preview,
+    )
+
+
 class Scheduler:
     """The loop that places replicas; runs on the leader."""
 
@@ -108,21 +122,16 @@ class Scheduler:
         # Nodes report all the time: a turn without waiting allocations must cost nothing.
         waiting = self._cache.memoize("unplaced", (self._tables.allocations,), self._waiting_allocations).allocations
         pending = [
-            PendingReplica(
-                id=allocation.id,
-                deployment=allocation.deployment,
-                service=service,
-                is_prepared=takes_place(allocation, service),
-                replica=allocation.replica,
-                workload=allocation.workload,
-                inherits_data=allocation.inherits_data,
-                is_preview=self._occupancy.is_preview(allocation),
-            )
+            pending_replica(allocation, service, is_preview=self._occupancy.is_preview(allocation))
             for allocation in (record.value for record in waiting.values())
             if (service := allocation_spec(self._cache, self._tables, allocation)) is not None
         ]
         if not pending:
             return ()
+        # The room that a deployment's replicas have yielded is for that deployment
+        yielding = self._cache.memoize("yielding deployments", (self._tables.scale,), self._yielding_deployments)
+        if yielding:
+            pending.sort(key=lambda replica: replica.deployment.lower() not in yielding)
         # After the replicas that they need
         pending.sort(key=lambda replica: bool(replica.service.placement.near or replica.service.network.share))
         records, now = self._cache.snapshot(self._tables.volumes), self._clock.now()
@@ -136,6 +145,10 @@ class Scheduler:
             PlacementDecision(waiting[replica.id], replica.service, result)
             for replica, result in zip(pending, results, strict=True)
         ]
+
+    def _yielding_deployments(self, _: object) -> frozenset[str]:
+        scales = self._cache.snapshot(self._tables.scale)
+        return frozenset(key[0] for key, record in scales.items() if record.value.is_yielding)
 
     def _find_predecessors(self, pending: Sequence[PendingReplica]) -> dict[VolumeKey, NodeId]:
         """Return the nodes for volumes that an update adds: they start with the files of the replaced replica."""

@@ -40,11 +40,14 @@ def scale_view(
 
 
 def _compare_targets(targets: Targets, load: Load) -> Sequence[TargetView]:
-    per_replica = None if load.rps is None or load.replicas == 0 else load.rps / load.replicas
+    def per_replica(total: float | None) -> float | None:
+        return None if total is None or load.replicas == 0 else total / load.replicas
+
     rows = (
         ("cpu", targets.cpu_percent, load.cpu_percent),
         ("memory", targets.memory_percent, load.memory_percent),
-        ("rps", targets.rps, per_replica),
+        ("rps", targets.rps, per_replica(load.rps)),
+        ("concurrency", targets.concurrency, per_replica(load.concurrency)),
     )
     return [
         TargetView(name=name, target=target, measured=None if measured is None else round(measured, 1))

@@ -1,0 +1,110 @@
+"""Lowers the number of autoscaled replicas for deploys and runs that fit on no node, as room_core decides."""
+
+import logging
+from collections.abc import Mapping, Sequence
+
+from zlayer.base.aio import Wakeup
+from zlayer.base.clock import Clock
+from zlayer.config import Config
+from zlayer.control.scaling.autoscale import scaled_services
+from zlayer.control.scaling.autoscale_core import has_targets, is_held
+from zlayer.control.scaling.room_core import ServiceRoom, plan_room
+from zlayer.control.scheduler.occupancy import Occupancy
+from zlayer.control.scheduler.placement import pending_replica
+from zlayer.control.scheduler.placement_core import place_on
+from zlayer.model.allocation import Allocation
+from zlayer.model.deployment import AdaptiveScale, Service
+from zlayer.model.records import Decision, DeploymentRecord, ScaleRecord
+from zlayer.store import (
+    Compare,
+    Operation,
+    Record,
+    Tables,
+    WatchCache,
+    allocation_spec,
+    replica_views,
+    run_views,
+)
+
+log = logging.getLogger(__name__)
+
+RECHECK_S = 1.0  # while a deployment waits for room: the end of a replica or a rollout changes no allocation
+
+
+class RoomController:
+    """The loop that lets replicas above `min` yield to their deployment's deploys and runs."""
+
+    def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, config: Config) -> None:
+        self._tables = tables
+        self._cache = cache
+        self._clock = clock
+        self._occupancy = Occupancy(tables, cache, config.scheduler)  # filled when the first allocation lacks a node
+        self._changed: Wakeup = cache.changed(tables.allocations, tables.deployments, tables.scale)
+
+    async def turn(self) -> None:
+        """Check all deployments with targets, then wait for a change."""
+        is_waiting = await self.run_once()
+        await self._changed.wait(RECHECK_S if is_waiting else None)
+
+    async def run_once(self) -> bool:
+        """Advance each deployment by one step; return whether one of them yields, or deploys or runs without a node."""
+        if self._cache.is_stale:
+            return False  # the store's state is unknown, not empty; the cache wakes this loop when it is known again
+        records = {key[0]: record for key, (record, _, _) in scaled_services(self._cache, self._tables).items()}
+        is_waiting = False
+        for record in records.values():
+            now = self._clock.now()
+            services = [self._read_service(record.value, one, now) for one in record.value.spec.services.values()]
+            if any(service.is_waiting for service in services):
+                is_waiting = True
+                await self._write_scales(record, plan_room(services, self._fits, now), now)
+        return is_waiting
+
+    def _read_service(self, record: DeploymentRecord, service: Service, now: float) -> ServiceRoom:
+        tables, cache, key = self._tables, self._cache, (record.spec.key, service.name)
+        scale, rollout = cache.find(tables.scale, *key).value, cache.find(tables.rollouts, *key).value
+        rule, floor = service.scale, None
+        if isinstance(rule, AdaptiveScale) and has_targets(rule) and scale and not is_held(scale, rule, now):
+            floor = rule.initial_replicas
+        return ServiceRoom(
+            name=service.name,
+            scale=scale,
+            views=replica_views(cache, tables).get(key) or run_views(cache, tables).get(key, ()),
+            is_rolling=rollout is not None and rollout.state == "rolling",
+            floor=floor,
+        )
+
+    def _fits(self, claim: Allocation, without: Sequence[Allocation]) -> bool:
+        """Return whether the scheduler would find a node for the allocation if these replicas had left."""
+        service = allocation_spec(self._cache, self._tables, claim)
+        if service is None:
+            return False
+        records = self._cache.snapshot(self._tables.volumes)
+        volumes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
+        pending = pending_replica(claim, service, is_preview=self._occupancy.is_preview(claim))
+        with self._occupancy.without(allocation.id for allocation in without) as index:
+            return place_on(index, [pending], volumes, {})[0].node is not None
+
+    async def _write_scales(
+        self,
+        record: Record[DeploymentRecord],
+        scales: Mapping[str, ScaleRecord],
+        now: float,
+    ) -> None:
+        """Write one transaction. If another writer was first, the next turn decides again."""
+        tables, spec = self._tables, record.value.spec
+        guards: list[Compare] = [tables.deployments.compare(record)]
+        writes: list[Operation] = []
+        for name, scale in scales.items():
+            before = self._cache.snapshot(tables.scale)[spec.key, name]
+            guards.append(tables.scale.compare(before))
+            writes.append(tables.scale.op_put(before.key, scale))
+            if scale.wanted != before.value.wanted:
+                message = f"{before.value.wanted} → {scale.wanted}: {scale.reason}"
+                revision = record.value.revision
+                event = Decision(
+                    at=now, kind="scaled", deployment=spec.name, service=name, revision=revision, message=message
+                )
+                writes.append(tables.op_put_decision(event))
+        if writes and await self._cache.write(tables, guards, writes):
+            log.info("room changed", extra={"deployment": spec.key, "services": ", ".join(scales)})
