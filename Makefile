@@ -154,7 +154,7 @@ fmt: setup-test ## format Python and C in place
 	$(PYTHON) -m ruff check --fix .
 	.venv/bin/clang-format -i $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 
-bench: bench-proxy bench-visitors bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
+bench: bench-proxy bench-visitors bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-scaling bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
 bench-proxy: need-privileges
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
@@ -192,6 +192,10 @@ bench-api: need-privileges
 .PHONY: bench-failover
 bench-failover: need-privileges setup-test
 	PYTHONPATH=tests $(PYTHON) -m benchmarks.failover $(BENCH_ARGS)
+.PHONY: bench-scaling
+bench-scaling: need-privileges setup-test
+	$(if $(findstring --case sites-,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks scaling $(BENCH_ARGS))
+	$(if $(findstring --case,$(subst --case sites-,,$(BENCH_ARGS))),,$(PYTHON) -m benchmarks scaling-sites $(BENCH_ARGS))
 .PHONY: bench-operations
 bench-operations: need-privileges
 	$(BENCH) operations $(BENCH_ARGS)

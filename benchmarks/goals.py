@@ -124,6 +124,21 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
             ("bulk-1m", 1.1),
         )
     },
+    # The peers are models. With `limit-all`, the ratio is the share of the requests that were answered
+    "scaling": {
+        "waves-seconds": {"limit-10s": Goal(1.0, 10 / 7)},
+        "waves-above-capacity": {"knative-model": Goal(1.0)},
+        "waves-replica-seconds": {"hpa-model": Goal(1.0)},
+        "database-answered": {"limit-all": Goal(0.9)},
+        "burst-answered": {"limit-all": Goal(0.9)},
+        "daily-replica-seconds": {"hpa-model": Goal(1.0)},
+    },
+    # The 95th percentile of the latency; at half load, also the share of the requests that stay at their site
+    "scaling-sites": {
+        "sites-half-stay": {"limit-all": Goal(0.98)},
+        "sites-half-p95": {"zlayer-0.5.0": Goal(2.0), "haproxy-backup": Goal(0.9)},
+        "sites-overload-p95": {"zlayer-0.5.0": Goal(0.9), "haproxy-backup": Goal(1.0)},
+    },
     "dns": {
         "a-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "udp-floor": Goal(0.9)},
         "srv-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "dnsmasq": Goal(6.0)},

@@ -2,12 +2,15 @@
 
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from rig.instance import Instance
 from rig.load import Load
 from rig.specs import service, web
 from rig.steady_load import steady_load
+
+from benchmarks.scaling.real import app_deployment
 
 pytestmark = pytest.mark.root
 BUSY = {"entrypoint": ["python3", "-c", "while True: pass"]}
@@ -38,7 +41,8 @@ def test_requests_add_a_replica_and_status_explains_it(node: Instance) -> None:
     assert load.failed == 0
     (why,) = changes(node)
     assert why.startswith("1 → 2: ")
-    assert "requests/s each, target 5" in why
+    assert "requests/s" in why
+    assert "target 5" in why
     shown = node.zlayer("status", "lab").stdout
     assert "scale: 2 of 1 to 2, by autoscale" in shown
     assert why.removeprefix("1 → 2: ") in shown
@@ -85,3 +89,15 @@ def test_scaling_settles_within_two_minutes_and_ignores_noise(node: Instance) ->
         assert changes(node) == settled
         assert count(node) == 4
     assert load.failed == 0
+
+
+def test_a_burst_at_a_stopped_service_starts_the_replicas_that_it_needs(shared: Instance) -> None:
+    scale = {"min": 0, "max": 6, "idle": "1s", "stop_after": "0s", "targets": {"concurrency": 10}}
+    shared.deploy(app_deployment(scale, start_s=3.0))
+    shared.wait(lambda: not shared.replicas("shop/web"), "the service to be stopped")
+    with ThreadPoolExecutor(40) as clients:
+        answers = list(clients.map(lambda _: shared.ask("/work/400", timeout_s=60), range(40)))
+    assert [answer.status for answer in answers] == [200] * 40
+    events = [one["message"] for one in shared.json("events", "shop/web") if one["kind"] == "scaled"]
+    assert "1 → 4: a surge to 40 open requests, 40 waiting, target 10 each" in events
+    assert "open requests" in shared.zlayer("status", "shop").stdout
