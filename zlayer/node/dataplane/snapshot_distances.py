@@ -6,6 +6,10 @@ from collections.abc import Mapping
 
 from zlayer.node.dataplane import layout
 
+# Of a step. Distances are mostly rounded down: the balancer subtracts them from a far backend's latency, and too little
+# would remain as the room of a near one
+_ROUNDED_UP = 0.15
+
 
 class Distances:
     """Finds the distance by a backend's address. `far_nodes`: see Routing."""
@@ -27,5 +31,5 @@ class Distances:
 
 def _distance(round_trip_s: float) -> int:
     ratio = round_trip_s * 1e6 / layout.BACKEND_DISTANCE_FIRST_US
-    steps = round(math.log(ratio, layout.BACKEND_DISTANCE_STEP_PERCENT / 100))
+    steps = math.floor(math.log(ratio, layout.BACKEND_DISTANCE_STEP_PERCENT / 100) + _ROUNDED_UP)
     return max(1, min(1 + steps, layout.BACKEND_DISTANCE >> layout.BACKEND_DISTANCE_SHIFT))

@@ -23,7 +23,17 @@ def test_late_answers_of_a_busy_neighbour_do_not_make_it_far() -> None:
 
 
 def test_a_similar_round_trip_or_silence_changes_nothing() -> None:
-    assert after(80, 80, 70, 95, 95, 95, 95, None, None).far_s == 0.08
+    assert after(80, 80, 78, 95, 95, 95, 95, None, None).far_s == 0.08
+
+
+def test_a_distance_from_a_busy_moment_is_corrected() -> None:
+    assert after(98, 96, 80).far_s == 0.08
+
+
+def test_the_proxy_never_gets_a_much_longer_distance_than_was_measured() -> None:
+    for round_trip_ms in range(10, 700):
+        distance = Distances({"10.200.2.0/24": round_trip_ms / 1000}).flags_of("10.200.2.7") >> 4
+        assert 0.75 <= 10 * 1.35 ** (distance - 1) / round_trip_ms <= 1.05
 
 
 def test_a_node_that_has_moved_gets_its_new_distance() -> None:

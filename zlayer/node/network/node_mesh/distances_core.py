@@ -10,7 +10,8 @@ import msgspec
 
 FAR_S = 0.010  # zones of one region are up to about 2 ms apart
 _SAMPLES = 4
-_SIMILAR = 1.25  # factor
+# A result is kept between these factors. Too long a distance leaves a near replica no room, so it is corrected sooner
+_SHORTER, _LONGER = 0.95, 1.25
 
 
 class Distance(msgspec.Struct, frozen=True):
@@ -37,6 +38,6 @@ def _add_sample(before: Distance, sample_s: float | None) -> Distance:
         return before
     samples_s = (*before.samples_s, sample_s)[-_SAMPLES:]
     shortest_s = min(samples_s)
-    if before.far_s / _SIMILAR <= shortest_s <= before.far_s * _SIMILAR:
+    if before.far_s * _SHORTER <= shortest_s <= before.far_s * _LONGER:
         return Distance(samples_s, before.far_s)
     return Distance(samples_s, shortest_s if shortest_s >= FAR_S and len(samples_s) > 1 else 0.0)
