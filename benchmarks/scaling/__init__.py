@@ -1,6 +1,6 @@
 """The scaling benchmark: zlayer with real containers, beside models of Knative and Kubernetes' HPA, and the floor.
 
-A load mostly waits, so all loads and rounds run side by side, each on its own node. Several cases show different
+A load mostly waits, so the loads of a round run side by side, each on its own node. Several cases show different
 figures of one load.
 """
 
@@ -44,7 +44,8 @@ def _run_round(load: Load, seed: int, delay_s: float, plan: Plan) -> _Round:
             run = run_load(node, load, seed)
     except AssertionError as exc:  # the rig's deadlines
         raise MeasureError(f"{load.name}: {exc}") from exc
-    plan.say(f"{load.name}, seed {seed}: replicas start in {run.start_s:.1f} s\n  " + "\n  ".join(run.events))
+    times = f"replicas start in {run.start_s:.1f} s, requests were sent up to {run.latest_s:.2f} s late"
+    plan.say("\n  ".join((f"{load.name}, seed {seed}: {times}", *run.events)))
     models = _make_models(load, seed).items()
     return {"zlayer": run.outcome} | {name: simulate(load, one, seed=seed, start_s=run.start_s) for name, one in models}
 
@@ -109,11 +110,11 @@ class _Bench:
         cases = [case for case in self.cases if case.name in plan.cases]
         loads = sorted({case.load for case in cases}, key=lambda load: -load.length_s)
         seeds = range(1, min(ROUNDS, plan.rounds) + 1)
-        with ThreadPoolExecutor(len(loads) * len(seeds)) as threads:
+        with contextlib.ExitStack() as stack:
             for place, load in enumerate(loads):
+                thread = stack.enter_context(ThreadPoolExecutor(1))
                 run = load.shortened(QUICK_FACTOR) if plan.is_quick and load is not BURST else load
-                delays_s = {seed: (place * len(seeds) + seed - 1) * STAGGER_S for seed in seeds}
-                rounds = [threads.submit(_run_round, run, seed, delays_s[seed], plan) for seed in seeds]
+                rounds = [thread.submit(_run_round, run, seed, place * STAGGER_S, plan) for seed in seeds]
                 for case in (case for case in cases if case.load is load):
                     case.rounds = rounds
             yield

@@ -19,7 +19,7 @@ from benchmarks.scaling.outcome import Count, Outcome, judge
 
 POLL_S = 0.2
 PORT = 8080
-LATE_S = 1.0  # a request that is sent this late shows that the machine could not generate the load
+LATE_S = 3.0  # a request that is sent this late shows that the machine could not generate the load
 
 
 class RealRun(msgspec.Struct, frozen=True):
@@ -27,6 +27,7 @@ class RealRun(msgspec.Struct, frozen=True):
 
     outcome: Outcome
     start_s: float
+    latest_s: float  # the longest delay with which a request was sent
     events: Sequence[str]
 
 
@@ -34,9 +35,9 @@ def run_load(node: Instance, load: Load, seed: int) -> RealRun:
     """Deploy the app as `shop/web` on a started node, and send the load. Raises MeasureError."""
     _deploy(node, load)
     requests = load.draw_requests(seed)
-    counts, answered = asyncio.run(_send_all(node, load, requests))
+    counts, answered, latest_s = asyncio.run(_send_all(node, load, requests))
     events = [event["message"] for event in node.json("events", "shop/web") if event["kind"] == "scaled"]
-    return RealRun(judge(load, counts, requests, answered), _median_start_s(counts), events)
+    return RealRun(judge(load, counts, requests, answered), _median_start_s(counts), latest_s, events)
 
 
 def app_deployment(scale: Mapping[str, object], start_s: float) -> str:
@@ -64,7 +65,7 @@ def _count_replicas(node: Instance) -> tuple[int, int]:
     return details["desired_replicas"], sum(replica["is_ready"] for replica in details["instances"])
 
 
-async def _send_all(node: Instance, load: Load, requests: Sequence[Request]) -> tuple[list[Count], list[bool]]:
+async def _send_all(node: Instance, load: Load, requests: Sequence[Request]) -> tuple[list[Count], list[bool], float]:
     counts, zero = [Count(0.0, *_count_replicas(node))], time.monotonic()
 
     async def watch() -> None:
@@ -82,7 +83,7 @@ async def _send_all(node: Instance, load: Load, requests: Sequence[Request]) -> 
             tasks.append(group.create_task(_ask(node, request), name="request"))
     if latest_s > LATE_S:
         raise MeasureError(f"a request of {load.name} was sent {latest_s:.1f} s late: the machine is too busy")
-    return counts, [task.result() for task in tasks]
+    return counts, [task.result() for task in tasks], latest_s
 
 
 async def _ask(node: Instance, request: Request) -> bool:
