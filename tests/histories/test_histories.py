@@ -85,6 +85,10 @@ KEPT = {
         *(Step("nearly fill disk", "home", 1.0), Step("node lost", "home", 2.5)),
     ),
     "a stop during a move": (STREAMING._replace(wait_s=45.0), Step("move", "standby", 2.5), Step("stop", "", 6.0)),
+    "a database with a copy and without its folder": (
+        COPIED._replace(wait_s=45.0),
+        Step("return without folder", "home", 45.0),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

@@ -120,7 +120,7 @@ def _check_start(replica: _Replica, status: AllocationStatus) -> Condition | Non
         return make_condition(reason.kind, place, f"{name} cannot start: {text}", text, reason.fix)
     if allocation.desired == "prepared":
         return make_condition("starting", place, f"{name} is prepared and waits for its turn: {text}", text)
-    return make_condition("starting", place, f"{name} is starting: {text}", text)
+    return make_condition("starting", place, f"{name} is starting: {text}", text, reason.fix)
 
 
 def _describe_wait(replica: _Replica, text: str) -> Condition:
