@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 from rig.instance import ROOT, Instance
-from rig.node.history import history_of, shop, shop_service, visit
+from rig.node.history import APP, history_of, shop, shop_service, visit
 from rig.observability.problem_watch import HOOK_PORT, QUICK, list_of
 from rig.observability.receivers import WebReceiver
 from rig.small_machine import use_small_disk
@@ -131,6 +131,26 @@ def test_the_history_has_outages_kills_and_refusals_but_no_errors_of_maintenance
     assert re.search(r"meanwhile: shop/db was killed [3-9] times for lack of memory", outages), page
     assert "revision" not in table
     assert re.search(rf"GET /login +30 +0 .* 0 +{limited}\n", f"{table}\n"), page
+
+
+def test_a_path_that_stops_working_is_a_warning_that_names_a_stopped_need(shared: Instance) -> None:
+    app = APP.replace('os.environ["BROKEN"]', '"/cart" if os.path.exists("/tmp/x") else ""')
+    web = shop_service(depends=[{"service": "cache"}]) | {"command": {"entrypoint": ["python3", "-c", app]}}
+    shared.deploy(deployment("shop", web=web, cache=service(endpoints=[])))
+    visit(shared, ["/", "/cart"] * 12)
+    wait_for_requests(shared, 24)
+    shared.zlayer("exec", "shop/web", "--", "python3", "-c", "open('/tmp/x', 'w')")
+    assert visit(shared, ["/", "/", "/", "/cart", "/never"] * 12) == {200: 36, 500: 24}
+    shared.wait(lambda: "GET /cart of shop/web fails" in shared.zlayer("status").stdout, "the warning")
+    assert "/never" not in shared.zlayer("status").stdout
+    assert "GET /cart of shop/web fails" in shared.zlayer("why", "shop/web").stdout.splitlines()[0]
+
+    shared.zlayer("stop", "shop/cache")
+    for command in (["status"], ["why", "shop/web"]):
+        assert re.search("shop/cache was stopped.*GET /cart", shared.zlayer(*command).stdout)
+    shared.zlayer("exec", "shop/web", "--", "python3", "-c", "import os; os.remove('/tmp/x')")
+    assert visit(shared, ["/cart"]) == {200: 1}
+    shared.wait(lambda: "failing-path/shop/web" not in list_of(shared), "the end of the warning")
 
 
 def test_a_deploy_names_a_worker_that_it_had_to_kill(shared: Instance) -> None:

@@ -38,6 +38,8 @@ def render_history(target: str, view: HistoryView) -> str:
     view = _widen_to_paths(view)
     total = view.total
     counts = f"{total.requests} requests, {total.errors or 'none'} with a status 5xx"
+    if limited := sum(path.limited for path in view.paths):
+        counts += f", {limited} refused with 429"
     result = counts if total.requests else "no requests" if view.points else "nothing was recorded"
     head = [f"{target} {_describe_range(view.since, view.until)}: {result}"]
     head += [f"not included: {node}, which {why}" for node, why in sorted(view.missing.items())]

@@ -35,6 +35,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     services_core.find_unready_services,
     services_core.find_failing_requests,
     paths_core.find_broken_paths,
+    paths_core.find_failing_paths,
     services_core.find_repeated_kills,
     services_core.find_failing_dns,
     nodes_core.find_full_volumes,

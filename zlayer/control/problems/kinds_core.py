@@ -13,6 +13,7 @@ from zlayer.model.problems import Severity
 # Output of health checks and init steps (zlayer.node.probes), and of backup tools
 _OUTPUT = re.compile(r"( exited with code -?\d+): .*", re.DOTALL)
 _MAX_CAUSE = 300
+FAILING_PATH = "failing-path"
 
 
 class Kind(msgspec.Struct, frozen=True):

@@ -1,13 +1,13 @@
-"""Finds the deploys that have broken a path, from the counts of all nodes (node/history/breaks_core.py). Pure."""
+"""Finds failing paths, and deploys that broke one, from the counts of all nodes (node/history/breaks_core.py). Pure."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
 import msgspec
 
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import Finding, Problem, Undecided
+from zlayer.control.problems.kinds_core import FAILING_PATH, Finding, Problem, Undecided
 from zlayer.control.problems.services_core import is_down
 from zlayer.model.advice_core import Place, advise
 from zlayer.model.deployment import Deployment, Service
@@ -15,6 +15,7 @@ from zlayer.model.edge.results import FailingPath
 from zlayer.model.records import DEPLOYED, RevisionRecord
 
 LEAST_REQUESTS = 10
+FAILING_S = 60.0  # for so long after its last error, a path counts as failing now
 RECONNECT_S = 30.0  # after a failover, the database starts and the app replaces its connections
 
 
@@ -54,6 +55,29 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             command=advise("path-broken", Place(deployment=deployment, count=worst.worked_in)),
             deployment=deployment,
             services=tuple(sorted({name for name, _ in found})),
+        )
+
+
+def find_failing_paths(status: ClusterStatus, now: float) -> Iterator[Finding]:
+    """Yield the services with a path that has worked, and whose last ten requests have failed, for any reason."""
+    failures: dict[str, Counter[str]] = defaultdict(Counter)
+    for report in (report for stats in status.stats.values() for report in stats.failing_paths):
+        if report.failed_in_row and now < report.failed_at + FAILING_S:
+            failures[report.service][report.path] += report.failed_in_row
+    for name, service in status.services() if failures else ():
+        counts = failures[f"{service.deployment.lower()}/{service.name}"].most_common()
+        if not (paths := [path for path, count in counts if count >= LEAST_REQUESTS]) or service.in_maintenance:
+            continue
+        others = f"; also failing: {', '.join(paths[1:4])}" if paths[1:] else ""
+        yield Problem(
+            kind=FAILING_PATH,
+            subject=name,
+            summary=f"{paths[0]} of {name} fails",
+            cause=f"its last {counts[0][1]} requests got a status 5xx{others}",
+            command=advise("requests-fail", Place(deployment=service.deployment, name=service.name)),
+            deployment=service.deployment,
+            services=(name,),
+            is_silent=True,  # one client can cause it, with requests that the app cannot handle
         )
 
 

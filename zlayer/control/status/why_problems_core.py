@@ -7,7 +7,7 @@ from zlayer.model.problems import ProblemView, name_cause_first
 from zlayer.model.why import WhyFact
 
 NEEDS = "needs"  # the name of the fact about a needed service
-_NAMES = {"check": "machine", "no-backup": "backup"}
+_NAMES = {"check": "machine", "no-backup": "backup", "failing-path": "path"}
 
 
 def with_problems(
@@ -34,7 +34,7 @@ def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
     # A lost node that the service still needs is a condition of its replica
     if (problem.severity == "error" and problem.kind != "node") or problem.kind == "job":
         return WhyFact(name=name, state="wrong", text=text, cause=text, fix=fix)
-    return WhyFact(name=name, state="note", text=text, cause=text if problem.kind == "path" else "", fix=fix)
+    return WhyFact(name=name, state="note", text=text, cause=text if name == "path" else "", fix=fix)
 
 
 def describe_outage(outage: Outage, service: str, worst: WhyFact, *, may_follow: bool, is_waiting: bool) -> WhyFact:

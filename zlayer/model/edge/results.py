@@ -26,3 +26,5 @@ class FailingPath(msgspec.Struct, frozen=True):
     errors: int  # with a status 5xx
     failed_at: float = 0.0  # Unix seconds of the last error
     failed_before: int = 0  # errors with the revisions before, if the path has not worked with those either
+    # Errors since the last good answer. Such a report has no other counts, and also concerns a proven revision
+    failed_in_row: int = 0

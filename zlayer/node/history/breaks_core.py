@@ -35,6 +35,12 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
     has_just_failed: bool = False  # the last answer was an error
     is_inherited: bool = False  # the last answer of the former revision was an error
     failed_before: int = 0  # errors with the revisions before, if most requests have failed with each of them
+    failed_in_row: int = 0  # errors since the last good answer, of whichever revision
+
+    @property
+    def has_stopped_working(self) -> bool:
+        """Whether the path has worked once, and its last requests have all failed."""
+        return self.failed_in_row > 1 and bool(self.answered_in or self.worked_in)
 
     @property
     def is_failing(self) -> bool:
@@ -58,7 +64,9 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
             return
         self.requests += weight
         self.has_just_failed = is_error
+        self.failed_in_row += weight if is_error else 0
         if status < HTTPStatus.BAD_REQUEST:
+            self.failed_in_row = 0
             self.answered_in = max(revision, current)
             self.streak += is_clean
         elif is_error and self.streak < PROVING_ANSWERS:

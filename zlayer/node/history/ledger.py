@@ -178,6 +178,14 @@ class Ledger:
                     trial.failed_before,
                 )
 
+    def stopped_paths(self) -> Iterator[FailingPath]:
+        """Yield the paths of each service that have most recently stopped working, with whichever revision."""
+        for series, trials in self._state.trials.items():
+            stopped = [(path, trial) for path, trial in trials.items() if trial.has_stopped_working]
+            stopped.sort(key=lambda item: (-item[1].failed_at, -item[1].failed_in_row))
+            for path, trial in stopped[:REPORTED_PATHS]:
+                yield FailingPath(series, path, trial.revision, 0, 0, 0, trial.failed_at, 0, trial.failed_in_row)
+
     def store(self) -> None:
         """Write the samples that are only in memory."""
         samples, self._samples = self._samples, defaultdict(list)

@@ -185,7 +185,9 @@ class HistoryRecorder:
         ledger.add(middle, length_s, sums, self._read_proxy(source) if source is not None else None)
         if self._is_closing or start_of(wall + _EARLY_S, MINUTE_S) > middle:
             ledger.store()
-        self.failing_paths = tuple(sorted(ledger.failing_paths(), key=lambda path: not path.worked_in)[:MAX_REPORTED])
+        broken = sorted(ledger.failing_paths(), key=lambda path: not path.worked_in)
+        stopped = sorted(ledger.stopped_paths(), key=lambda path: -path.failed_at)
+        self.failing_paths = (*broken[:MAX_REPORTED], *stopped[:MAX_REPORTED])
 
     def _read_proxy(self, source: Source) -> Reading | None:
         """Return None if the proxy was replaced meanwhile: the source's descriptors may then belong to other files."""
