@@ -200,7 +200,10 @@ class FileCheck:
                 f"add the volume {volume.name} without `shared` first, so that the replica stops before the next starts"
             )
         if await self._has_data(volume):
-            return f"give the volume {volume.name} a new name: it has earlier data, and gets no further files"
+            return (
+                f"give the volume {volume.name} a new name: it has earlier data, which the service then does not see. "
+                "To continue with that earlier data, declare the present files disposable for one deploy"
+            )
         for other in self._after.services.values():
             is_sharing = other.name != name and any(one.name == volume.name for one in other.volumes)
             if is_sharing and all(dependency.service != name for dependency in other.depends):

@@ -1,5 +1,6 @@
 """Prints the data outside of volumes that a plan would delete, and stops if the server would refuse that."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from zlayer.cli.ship.dialog import Dialog
@@ -36,6 +37,10 @@ def stop_for_files(plan: PlanView, dockerfiles: Mapping[str, str], dialog: Dialo
         _print_steps(list(risk.list_keeping_steps(dockerfiles.get(risk.service, ""))), dialog)
         dialog.say("If each deploy may delete them:")
         _print_steps([risk.describe_disposal()], dialog)
+        dialog.say("Commit the change: a ship from a checkout without it does not keep the files.")
+    owners = Counter(remedy.files.path for risk in refused for remedy in risk.remedies)
+    for path in (path for path, count in owners.items() if count > 1):
+        dialog.say(f"warning: several services each have their own {path}. To share it, give their volumes one name")
     if refused:
         raise RefusedFilesError(refused)
 

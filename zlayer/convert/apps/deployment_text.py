@@ -177,6 +177,7 @@ class _AppServices:
         if self._runtime.own_image is None:  # an image's own init, such as s6, must have the PID 1
             yield "init_process: true"
         if self._app.guards_files and not process.schedule:
+            yield "keep_files: true  # after a crash or a reboot, the replica has the files that it had written"
             yield "disposable: []  # paths outside of volumes whose files a ship may delete"
 
     def _write_release(self) -> Iterator[str]:

@@ -43,6 +43,7 @@ _GENERAL_FOLDER = re.compile(
     r"|.*/(public|static|assets|src|dist|build|\.config|\.local(/share)?)"
 )
 _SYSTEM_FOLDER = re.compile(r"/(|etc|usr|var|home|root|var/lib|usr/local)")
+_GENERATED_NAME = re.compile(r"\d{8}|[0-9a-f]{12}")
 _STORE_SUFFIXES = (*SQLITE_SUFFIXES, ".json")
 
 
@@ -93,6 +94,11 @@ def is_system_folder(folder: str) -> bool:
 def is_store(name: str) -> bool:
     """Return whether the file is of a kind that apps change under a fixed name, so that a link can keep it."""
     return name.endswith(_STORE_SUFFIXES)
+
+
+def has_generated_name(path: str) -> bool:
+    """Return whether the file's name has a time or an ID, as uploads have. Each new one would need a link."""
+    return _GENERATED_NAME.search(posixpath.basename(path)) is not None
 
 
 def make_printable(path: str) -> str:

@@ -69,6 +69,7 @@ def kinds(found: DataFiles) -> dict[str, str]:
         ("app/my-journal", "/app/my-journal", "file"),
         ("var/lib/shop/orders", "/var/lib/shop", "folder"),
         ("notes.txt", "/notes.txt", "file"),
+        ("app/1798988821258.png", "/app/*.png", "pattern"),
         ("app/a\nRUN b.json", "/app/a*RUN b.json", "pattern"),
         ("app/\udcff.json", "/app/*.json", "pattern"),
     ],

@@ -18,6 +18,7 @@ def correct(texts: Mapping[Path, str], dialog: Dialog, what: str) -> CorrectedEr
         newline = "\r\n" if b"\r\n" in path.read_bytes() else "\n"
         write_atomically(path.resolve(), text.replace("\n", newline).encode(), mode=path.stat().st_mode & 0o777)
     dialog.say(f"changed   {' and '.join(path.name for path in texts)}: {what}")
+    dialog.say("          Commit that: a ship from a checkout without it would undo the change.")
     return CorrectedError()
 
 

@@ -115,7 +115,8 @@ class _Search:
             for file in written:
                 by_suffix[posixpath.splitext(file.path)[1]].append(file)
             for suffix, similar in by_suffix.items():
-                pattern = posixpath.join(folder, f"*{suffix}") if len(similar) > MAX_LINKS else ""
+                is_growing = any(rules.has_generated_name(one.path) and not one.replaces for one in similar)
+                pattern = posixpath.join(folder, f"*{suffix}") if len(similar) > MAX_LINKS or is_growing else ""
                 for file in similar:
                     reported[pattern or file.path, False].append(file)
         for (path, is_folder), written in reported.items():
