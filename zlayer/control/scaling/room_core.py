@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from zlayer.control.rollout.steady_core import has_stopped
-from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation, AllocationView
+from zlayer.model.allocation import Allocation, AllocationView
+from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.records import ScaleRecord
 
@@ -70,10 +71,16 @@ def _list_claims(service: ServiceRoom) -> list[Allocation]:
     """Return the allocations of runs and deploys for which the scheduler has found no node."""
     allocations = (view.allocation for view in service.views)
     waiting = [one for one in allocations if one.node is None and one.desired != "stopped" and one.unplaced]
-    waiting = [one for one in waiting if not one.is_too_large and not one.unplaced.startswith(WAITS_FOR_VOLUME)]
+    waiting = [one for one in waiting if not one.is_too_large and not _waits_for_lock(one)]
     # With more replicas than wanted, an update proceeds: an old one leaves when its successor is ready
     is_stuck = service.is_rolling and service.scale is not None and len(service.placed) <= service.scale.wanted
     return [one for one in waiting if one.run or is_stuck][:1]
+
+
+def _waits_for_lock(allocation: Allocation) -> bool:
+    """Return whether a move or a restore keeps the allocation from its volume. More room would not help it."""
+    _, reason = read_message(allocation.unplaced, allocation.unplaced_reason)
+    return reason.kind in ("volume-locked", "volume-missing")
 
 
 def _count_surplus(service: ServiceRoom) -> int:
