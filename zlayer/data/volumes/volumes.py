@@ -13,7 +13,7 @@ from zlayer.control.admission.missing_data import MissingWrites
 from zlayer.data.volumes.removed_nodes import RemovedVolumes
 from zlayer.data.volumes.running_services import RunningServices
 from zlayer.data.volumes.volume_views import VolumeViews
-from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError
+from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError, ZlayerError
 from zlayer.model.allocation import Allocation
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, decided
@@ -108,15 +108,20 @@ class Volumes(VolumeViews):
         lock = VolumeLock(record.node, key, record)
         renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {volume_name(key)}")
         final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at, generation=record.generation)
+        ignored: tuple[type[Exception], ...] = ()
         try:
             yield lock
             final = None if lock.is_removed else record.unlocked()
             if final is not None and lock.is_filled:
                 final = msgspec.structs.replace(final, missing=None)
+        except asyncio.CancelledError:
+            ignored = (ZlayerError,)  # an error in its place would let the task go on; the lock lapses by itself
+            raise
         finally:
             renewing.cancel()
             await asyncio.gather(renewing, return_exceptions=True)
-            was_exclusive = await asyncio.shield(self._release_lock(lock, final))
+            with contextlib.suppress(*ignored):
+                was_exclusive = await asyncio.shield(self._release_lock(lock, final))
         if not was_exclusive:
             raise ConflictError(
                 f"volume {volume_name(key)} was used by others at the same time",
