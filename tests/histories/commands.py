@@ -65,7 +65,9 @@ COMMANDS = {
 RESTORE_ALL = "restore --all"  # runs the command line's code, which sends several requests
 
 # Advice that changes nothing, or is typed on a machine that the operator cannot reach
-_READING = re.compile(r"(why|logs|status|events|doctor|serve|describe|(volume|node|backup) ls|node confirm(?! --))\b")
+_READING = re.compile(
+    r"(may write|why|logs|status|events|doctor|serve|describe|(volume|node|backup) ls|node confirm(?! --))\b"
+)
 
 
 class UnknownAdviceError(AssertionError):

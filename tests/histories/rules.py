@@ -448,7 +448,8 @@ class Run:
                 await self._switch_off(line.split()[2])
             answer = await self._type(line)
             refusals, tried = ("", {line}) if answer.is_done else (f"{answer.text} {refusals}", {line, *tried})
-            tried -= {"volume release shop/data"} if "is missing" in answer.text else set()
+            if "is missing" in answer.text:  # the copy no longer counts, so these may work now
+                tried -= {"volume release shop/data", "restore --all"}
             if answer.is_done:
                 done.add(line)
                 await self.world.settle()

@@ -89,6 +89,25 @@ KEPT = {
         COPIED._replace(wait_s=45.0),
         Step("return without folder", "home", 45.0),
     ),
+    "a lost node, a backup, and a copy without its folder": (
+        COPIED,
+        BACKUP,
+        POWER_OFF,
+        Step("return without folder", "standby"),
+    ),
+    "volumes on two nodes": (
+        PLAIN,
+        NEW_VOLUME._replace(wait_s=6.0),
+        Step("down", "", 45.0),
+        Step("move", "other", 150.0),
+    ),
+    "a leader that ends while it removes a standby": (
+        STREAMING._replace(wait_s=45.0),
+        BACKUP,
+        PLAIN._replace(wait_s=0.0),
+        Step("moment", "", 0.0),
+        Step("kill leader", "", 0.3),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

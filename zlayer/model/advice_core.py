@@ -104,7 +104,12 @@ KINDS: Mapping[str, Kind] = {
         _RESTORE + "; without a backup: zlayer volume release {p.deployment}/{p.volume} "
         "(the next replica starts without its data)",
     ),
-    "volumes-apart": Kind("node", "wrong", "bring them together: zlayer volume move {p.deployment}/{p.volume} NODE"),
+    "volumes-apart": Kind(
+        "node",
+        "wrong",
+        "bring them together: zlayer volume move {p.deployment}/{p.volume} {p.node}; "
+        "if the other one has no data yet: zlayer volume release {p.deployment}/{p.other}",
+    ),
     "node-silent": Kind("node", "wrong", _DOCTOR),
     "node-silent-with-volume": Kind(
         "node", "wrong", _DOCTOR + "; if it does not come back: zlayer node rm {p.node} --force, and then: " + _RESTORE

@@ -32,4 +32,5 @@ class Reason(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replica: int = 0  # its replica
     node: str = ""  # the name of the node that keeps the replica from starting
     volume: str = ""  # the volume for which the replica waits, without its deployment
+    other_volume: str = ""  # another volume of the replica, which is on `node`
     kept: dict[str, str] = {}  # by service: why a roll-back has left it as it is

@@ -12,6 +12,7 @@ from zlayer.model.conditions import Reason
 
 _ADVICE_MARKS = (". Try: ", "; try: ")
 _UNDRAIN_MARKS = (", until: ", "; to end that: ", "; to undo: ")
+_GIVE_UP = "; to give one up: zlayer volume release"
 _KINDS_BY_START = {
     "waiting for the disk of": "disk-missing",
     "cannot write the allocation's state": "state-unwritten",
@@ -30,6 +31,7 @@ def read_message(message: str, stored: Reason | None = None, *, deployment: str 
 
     `deployment`: that of a message about a failed revision, which names the service that failed.
     """
+    message = message.replace(_GIVE_UP, "")  # the advice for that kind keeps the data
     if stored is not None:
         return without_advice(message, stored.fix), stored
     text, fix = _split_advice(message)

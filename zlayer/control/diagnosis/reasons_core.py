@@ -56,5 +56,5 @@ def read_roll_back(record: DeploymentRecord) -> tuple[str, Reason]:
 def place_of(reason: Reason, place: Place) -> Place:
     """Return the names for the advice about a reason."""
     is_preview = reason.kind == "out-of-memory" and f"-{PREVIEW}-" in place.deployment
-    other = " in production, which limits its previews" if is_preview else place.other
+    other = " in production, which limits its previews" if is_preview else reason.other_volume or place.other
     return msgspec.structs.replace(place, node=reason.node or place.node, volume=reason.volume, other=other)

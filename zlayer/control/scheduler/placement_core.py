@@ -209,7 +209,13 @@ def _place_at_data(
     volume = "/".join(min(homes, key=lambda key: homes[key] in known)[1:])  # one that is lost, if there is any
     if len(names) > 1 or not known:
         why = ", but no node has them all; to give one up: zlayer volume release" if len(names) > 1 else ""
-        reason = Reason(kind="volumes-apart" if len(known) == len(names) else "volume-node-removed", volume=volume)
+        reason = Reason(kind="volume-node-removed", volume=volume)
+        if len(known) == len(names):  # none is lost, so `volume` is the first one
+            first = next(iter(homes.values()))
+            other = next(key for key, node in homes.items() if node != first)
+            reason = Reason(
+                kind="volumes-apart", volume=volume, node=names[homes[other]], other_volume="/".join(other[1:])
+            )
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}", reason=reason)
     (home,) = known.values()
     if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):

@@ -281,14 +281,15 @@ class StandbyCopies:
             held_at = self._clock.now()
             await transfer.last_pass()
             held_s = self._clock.now() - held_at if users else 0.0
-        if (different := await transfer.find_difference()) is not None:
+        different = await transfer.find_difference()
+        if self._cache.snapshot(self._tables.volumes)[record.volumes[0]].value.replaced_at != record.replaced_at:
+            raise ConflictError(f"volume {volume_name(record.volumes[0])} got other data during the copy")
+        if different is not None:
             await self._change(record, since=())
             raise HostError(
                 f"the copy of volume {volume_name(different)} differs from it",
                 why="a program outside of zlayer may write to it",
             )
-        if self._cache.snapshot(self._tables.volumes)[record.volumes[0]].value.replaced_at != record.replaced_at:
-            raise ConflictError(f"volume {volume_name(record.volumes[0])} got other data during the copy")
         return await self._change(record, is_complete=True, next_at=held_at, held_s=held_s)
 
     async def _publish(self, record: CopyRecord) -> CopyRecord:

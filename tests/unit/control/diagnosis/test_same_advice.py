@@ -146,7 +146,7 @@ CASES: dict[str, tuple[Shop, str]] = {
     "volume-node-away": (unplaced("volume-node-away", volume="data"), "bring that node back"),
     "volume-node-unfit": (unplaced("volume-node-unfit", volume="data", node="one"), "volume move shop/data"),
     "volume-node-removed": (unplaced("volume-node-removed", volume="data"), "volume release shop/data"),
-    "volumes-apart": (unplaced("volumes-apart", volume="data"), "volume move shop/data"),
+    "volumes-apart": (unplaced("volumes-apart", volume="data", other_volume="more"), "volume move shop/data"),
     "node-silent": (on_silent_node(), "zlayer doctor"),
     "node-silent-with-volume": (on_silent_node(volumes=(Volume(name="data", target="/d"),)), "node rm one --force"),
     "node-silent-with-folder": (on_silent_node(volumes=(Volume(host="/srv", target="/d"),)), "node lost one"),
