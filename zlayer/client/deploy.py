@@ -22,7 +22,7 @@ from zlayer.model.api import (
     ServiceDetails,
     Verdict,
 )
-from zlayer.model.former_messages_core import without_advice
+from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.verdict_core import is_held_job, judge_revision, judge_service
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves

@@ -9,8 +9,8 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Health, Service
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.exits import EndCause, ExitRecord
 from zlayer.model.ids import AllocationId, NodeId, replica_name
 from zlayer.model.storage.data_files import DataPath

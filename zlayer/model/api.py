@@ -9,7 +9,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 
 from zlayer.model.cluster_api import NodeRole
-from zlayer.model.conditions import Condition
+from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.edge.cache import CacheView
 from zlayer.model.exits import ExitRecord
 from zlayer.model.origins import Origins

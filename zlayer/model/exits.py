@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.model.conditions import Reason
+from zlayer.model.diagnosis.conditions import Reason
 
 INIT_STEP = "init step"  # starts the reason of an exit with the cause `init`
 

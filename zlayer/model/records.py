@@ -6,9 +6,9 @@ from typing import Literal
 import msgspec
 
 from zlayer.model.allocation import Allocation
-from zlayer.model.conditions import Reason
 from zlayer.model.decision import Decision, Level, StepTime
 from zlayer.model.deployment import Deployment
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic
 from zlayer.model.ids import NodeId

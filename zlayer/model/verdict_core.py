@@ -6,9 +6,9 @@ functions.
 
 from collections.abc import Iterator, Sequence
 
-from zlayer.model.advice_core import Place, advise, find_fix
 from zlayer.model.api import DeploymentDetails, ReplicaView, ServiceDetails, Verdict
-from zlayer.model.former_messages_core import without_advice
+from zlayer.model.diagnosis.advice_core import Place, advise, find_fix
+from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.storage.missing_data_core import waits_for_data
 
 _GOOD = Verdict(state="good")

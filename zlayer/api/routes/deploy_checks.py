@@ -32,8 +32,8 @@ from zlayer.control.admission.edits_core import inherit_settings, list_same_imag
 from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
-from zlayer.model.deploy_command_core import name_file
 from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
+from zlayer.model.diagnosis.deploy_command_core import name_file
 from zlayer.model.origins import Origins, OriginsView, short_hash
 from zlayer.model.plan import Loss, SecretChange
 from zlayer.spec import Parsed, parse, require_served, use_built_images, use_sent_files

@@ -8,7 +8,7 @@ from zlayer.client.target import Target
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import DeployFailedError
 from zlayer.model.api import ServiceDetails
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.former_messages_core import read_message
 
 _SETTLED = ("ready", "rolled-back", "stopped")  # no change in progress, and no problem
 

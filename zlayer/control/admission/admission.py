@@ -45,12 +45,12 @@ from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.variable_changes_core import VariableState
 from zlayer.control.secrets.variables_core import list_overridden
 from zlayer.errors import ConflictError
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.diagnosis.conditions import Reason
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.editions import FIRST_EDITION
-from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView

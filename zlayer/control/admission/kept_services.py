@@ -16,9 +16,9 @@ from zlayer.control.admission.upgraded_services import with_service
 from zlayer.control.changes import StoredState
 from zlayer.control.replicas.deploy_order_core import is_same_image, writable_places
 from zlayer.control.rollout.startup_core import has_image_volume
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.former_messages_core import without_advice
+from zlayer.model.diagnosis.conditions import Reason
+from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.storage.own_files import added_volumes

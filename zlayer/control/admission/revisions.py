@@ -46,8 +46,8 @@ from zlayer.control.secrets.secrets_core import (
 )
 from zlayer.control.secrets.variables_core import restore_variables, with_variables
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, TooLargeError
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Deployment
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.dns_zones import zones_of
 from zlayer.model.editions import FIRST_EDITION, newer_fields
 from zlayer.model.jobs import has_runs

@@ -5,10 +5,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from zlayer.control.diagnosis.needs_core import Needs
-from zlayer.model.advice_core import kind_of, rank
 from zlayer.model.api import ServiceDetails
-from zlayer.model.conditions import ConditionSeverity
 from zlayer.model.deployment import Deployment
+from zlayer.model.diagnosis.advice_core import kind_of, rank
+from zlayer.model.diagnosis.conditions import ConditionSeverity
 from zlayer.model.problems import ProblemView
 
 # Kinds of problems that keep a running service from storing its data, the widest first

@@ -1,8 +1,8 @@
 """Finds the condition of an endpoint whose certificate clients refuse. Pure."""
 
-from zlayer.model.advice_core import Place, make_condition
 from zlayer.model.api import CertificateView
-from zlayer.model.conditions import Condition
+from zlayer.model.diagnosis.advice_core import Place, make_condition
+from zlayer.model.diagnosis.conditions import Condition
 
 _BAD_STATES = frozenset({"failing", "expired", "missing"})
 

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.jobs.cron_core import schedule_problem
 from zlayer.control.jobs.job_status_core import is_obsolete
-from zlayer.model.advice_core import make_condition
-from zlayer.model.conditions import Condition
 from zlayer.model.deployment import Service
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.advice_core import make_condition
+from zlayer.model.diagnosis.conditions import Condition
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import RunRecord
 from zlayer.model.storage.missing_data_core import waits_for_data
 

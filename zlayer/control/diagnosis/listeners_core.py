@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from zlayer.config import Config
 from zlayer.control.diagnosis.observed_core import Survey
-from zlayer.model.advice_core import make_condition
-from zlayer.model.conditions import Condition
 from zlayer.model.deployment import Service
+from zlayer.model.diagnosis.advice_core import make_condition
+from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.node import NodeStats
 from zlayer.model.records import VirtualAddress
 

@@ -7,9 +7,9 @@ import msgspec
 from zlayer.base.units import format_duration
 from zlayer.config import Config
 from zlayer.control.scaling.load_core import Measurements
-from zlayer.model.advice_core import UNKNOWN_DEPLOY, Place
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.diagnosis.advice_core import UNKNOWN_DEPLOY, Place
 from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import JobRecord, RunRecord

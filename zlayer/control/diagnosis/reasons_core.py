@@ -3,11 +3,11 @@
 import msgspec
 
 from zlayer.control.replicas.restart_core import is_given_up
-from zlayer.model.advice_core import TOO_LARGE_FIX, Place
 from zlayer.model.allocation import AllocationView, ExitRecord
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Service
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.advice_core import TOO_LARGE_FIX, Place
+from zlayer.model.diagnosis.conditions import Reason
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import DeploymentRecord
 

@@ -16,11 +16,11 @@ from zlayer.control.dispatch.unready_core import keeps_requests
 from zlayer.control.nodes.cluster_nodes_core import MESH_FIX
 from zlayer.control.replicas.readiness_core import is_healthy, is_ready
 from zlayer.control.replicas.restart_core import describe_postponed_restart
-from zlayer.model.advice_core import Place, make_condition
 from zlayer.model.allocation import BY_THE_MACHINE, AllocationStatus, AllocationView, ExitRecord
-from zlayer.model.conditions import Condition
 from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.advice_core import Place, make_condition
+from zlayer.model.diagnosis.conditions import Condition
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.storage.volumes import volume_keys
 from zlayer.model.why import Listening
 

@@ -14,11 +14,11 @@ from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
 from zlayer.control.diagnosis.replica_core import list_replica_conditions
 from zlayer.control.replicas.readiness_core import is_ready
-from zlayer.model.advice_core import advise, kind_of, make_condition, rank
 from zlayer.model.allocation import AllocationView
-from zlayer.model.conditions import Condition
 from zlayer.model.deployment import Service
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.advice_core import advise, kind_of, make_condition, rank
+from zlayer.model.diagnosis.conditions import Condition
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
 from zlayer.model.storage.missing_data_core import waits_for_data

@@ -15,8 +15,8 @@ from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.history_core import view_of
 from zlayer.control.problems.kinds_core import FAILING_PATH, Problem, problem_id, without_output
 from zlayer.control.problems.services_core import explain_exit
-from zlayer.model.advice_core import advise
 from zlayer.model.api import DeploymentProgress, ServiceDetails
+from zlayer.model.diagnosis.advice_core import advise
 
 # Kinds of problems that an outage of something else can cause
 _EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job", FAILING_PATH)

@@ -7,7 +7,7 @@ from zlayer.control.nodes.cluster_nodes_core import WRONG_CLOCK_S, describe_unre
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.api import ServiceDetails
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats
 from zlayer.model.problems import DOWNTIME, ERROR_CHECKS

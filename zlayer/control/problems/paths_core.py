@@ -9,8 +9,8 @@ import msgspec
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import FAILING_PATH, Finding, Problem, Undecided
 from zlayer.control.problems.services_core import is_down
-from zlayer.model.advice_core import Place, advise
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.diagnosis.advice_core import Place, advise
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.records import DEPLOYED, RevisionRecord
 

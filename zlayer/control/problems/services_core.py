@@ -15,12 +15,12 @@ from zlayer.control.diagnosis.reasons_core import place_of, read_exit
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
 from zlayer.control.replicas.restart_core import describe_postponed_restart
-from zlayer.model.advice_core import Place, advise, find_fix
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
+from zlayer.model.diagnosis.advice_core import Place, advise, find_fix
+from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
-from zlayer.model.former_messages_core import without_advice
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from zlayer.control.nodes.node_reports import NodeReports
-from zlayer.model.advice_core import TOO_LARGE_FIX
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Stop
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.advice_core import TOO_LARGE_FIX
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.node import NodeStats
 
 _CLOSED = ("volume-locked", "volume-missing")  # kinds of waits that the end of a move or restore ends

@@ -8,9 +8,9 @@ from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.control.rollout.service_core import Groups, ServiceState, is_available, is_ready_or_frozen, must_wait
 from zlayer.control.rollout.startup_core import crash_count, has_crashed_since, has_data, is_data_changing
 from zlayer.model.allocation import AllocationView
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Service
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.conditions import Reason
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import replica_name
 from zlayer.model.records import RolloutRecord
 

@@ -9,7 +9,7 @@ from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone
 from zlayer.control.rollout.startup_core import Others, has_image_volume
 from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service, Stop
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
 from zlayer.model.records import RolloutRecord, SiteCheck

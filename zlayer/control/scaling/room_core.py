@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.control.rollout.steady_core import has_stopped
 from zlayer.model.allocation import Allocation, AllocationView
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.records import ScaleRecord
 

@@ -23,8 +23,8 @@ from zlayer.config import SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import NodeCapacity, ReplicaIdentity, ResourceRequest
 from zlayer.control.scheduler.node_index_core import NodeIndex, PlacementRequest, Reservation
 from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import Resources, Service
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, describe_mismatch
 from zlayer.model.storage.data import PROOF_LABEL, SEED_LABEL

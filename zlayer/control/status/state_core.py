@@ -15,7 +15,7 @@ from zlayer.control.replicas.readiness_core import is_ready, why_not_ready
 from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentState, ServiceDetails
-from zlayer.model.conditions import Condition
+from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.ids import replica_name
 from zlayer.model.node import NodeStats
 from zlayer.model.records import DeploymentRecord, RolloutRecord

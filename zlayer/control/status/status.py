@@ -21,7 +21,7 @@ from zlayer.control.status.status_core import (
 from zlayer.errors import NotFoundError
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, KnownNames, ServiceDetails
-from zlayer.model.deploy_command_core import name_deploy_command
+from zlayer.model.diagnosis.deploy_command_core import name_deploy_command
 from zlayer.model.edge.cache import PurgeView
 from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.ids import NodeId

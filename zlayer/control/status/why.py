@@ -34,8 +34,8 @@ from zlayer.control.status.why_url_core import (
 from zlayer.errors import ForbiddenError, InvalidError, NotFoundError, StoreError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.api import CertificateView
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.edge.zone import ZONE
-from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import AllocationId
 from zlayer.model.problems import ProblemView
 from zlayer.model.records import Decision

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from zlayer.base.units import format_duration
 from zlayer.model.deployment import Service
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import RunRecord
 from zlayer.model.why import WhyFact
 

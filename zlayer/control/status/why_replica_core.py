@@ -9,10 +9,10 @@ from zlayer.base.redact import hide_options
 from zlayer.base.units import format_duration
 from zlayer.control.diagnosis.observed_core import Survey
 from zlayer.control.diagnosis.service_core import REPLICA_STEPS, conditions_of, spec_of
-from zlayer.model.advice_core import kind_of
 from zlayer.model.allocation import AllocationView
-from zlayer.model.conditions import Condition
 from zlayer.model.deployment import Service
+from zlayer.model.diagnosis.advice_core import kind_of
+from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.records import Decision
 from zlayer.model.why import WhyFact
 

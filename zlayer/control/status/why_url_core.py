@@ -17,8 +17,8 @@ import msgspec
 
 from zlayer.base.units import format_duration, format_size
 from zlayer.errors import InvalidError
-from zlayer.model.advice_core import UNKNOWN_DEPLOY
 from zlayer.model.deployment import Deployment, Endpoint
+from zlayer.model.diagnosis.advice_core import UNKNOWN_DEPLOY
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.edge.cache import FILLS, HITS, MISSES
 from zlayer.model.edge.dns_zones import DnsHostRecord

@@ -10,9 +10,9 @@ from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.data.standby.standby_takeover import Takeover
 from zlayer.data.standby.standby_upkeep import Upkeep
 from zlayer.data.standby.steps_core import Action, CopyState, Facts, Step, next_step
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.election import LeaderRecord
 from zlayer.model.fencing_core import Stopped, find_deadlines, has_stopped
-from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.storage.standbys import TAKING_OVER

@@ -15,10 +15,10 @@ from zlayer.control.scheduler.placement_core import Candidate, PendingReplica, p
 from zlayer.errors import NodeStateError
 from zlayer.model.allocation import STATE_UNWRITTEN
 from zlayer.model.api import DeployRequest
-from zlayer.model.conditions import Reason
-from zlayer.model.deploy_command_core import name_deploy_command, name_file
 from zlayer.model.deployment import Deployment, ImageSpec, Resources, Volume
-from zlayer.model.former_messages_core import read_message
+from zlayer.model.diagnosis.conditions import Reason
+from zlayer.model.diagnosis.deploy_command_core import name_deploy_command, name_file
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.volumes import DATA_MISSING
 from zlayer.node.agent.replica.replica_record import reason_of

@@ -11,11 +11,11 @@ from zlayer.client.deploy import _failure, verdict_of
 from zlayer.control.diagnosis.observed_core import Inspection
 from zlayer.control.diagnosis.reasons_core import find_failure
 from zlayer.control.status.why_core import explain_deployment, explain_service
-from zlayer.model.advice_core import KINDS
 from zlayer.model.allocation import Answer
 from zlayer.model.api import CertificateView
-from zlayer.model.conditions import Reason
 from zlayer.model.deployment import ImageSpec, Resources, Service, Volume
+from zlayer.model.diagnosis.advice_core import KINDS
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.edge.routing import LeftOut

@@ -16,8 +16,8 @@ import msgspec
 from zlayer.base.aio import Wakeup, cancel_and_wait
 from zlayer.errors import InitFailedError, NodeStateError, NotFoundError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, Assignment, EndCause
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.edge.traffic import FirstRequest
-from zlayer.model.former_messages_core import read_message
 from zlayer.model.ids import ContainerId
 from zlayer.model.network import Attachment
 from zlayer.model.records import Level

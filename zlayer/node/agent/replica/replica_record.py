@@ -14,7 +14,7 @@ import msgspec
 
 from zlayer.errors import ContainerStartError, DiskMissingError, NodeStateError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, EndCause, ExitRecord
-from zlayer.model.conditions import Reason
+from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.ids import AllocationId, ContainerId, container_id
 from zlayer.model.network import Attachment
 from zlayer.model.records import Level, StepTime, decided

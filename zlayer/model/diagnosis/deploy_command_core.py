@@ -3,9 +3,9 @@
 import shlex
 from pathlib import PurePath
 
-from zlayer.model.advice_core import UNKNOWN_DEPLOY
 from zlayer.model.api import CONVERTED, DeployRequest
 from zlayer.model.deployment import Deployment
+from zlayer.model.diagnosis.advice_core import UNKNOWN_DEPLOY
 
 _BUILT = "zlayer.local/"  # starts the names of the images that `zlayer ship` has built
 _MAX_FILE_CHARS = 200

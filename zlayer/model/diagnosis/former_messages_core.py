@@ -8,7 +8,7 @@ import re
 
 import msgspec
 
-from zlayer.model.conditions import Reason
+from zlayer.model.diagnosis.conditions import Reason
 
 _ADVICE_MARKS = (". Try: ", "; try: ")
 _UNDRAIN_MARKS = (", until: ", "; to end that: ", "; to undo: ")

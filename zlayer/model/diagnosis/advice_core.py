@@ -10,7 +10,7 @@ from typing import get_args
 import msgspec
 
 from zlayer.base.redact import hide_options
-from zlayer.model.conditions import Condition, ConditionSeverity
+from zlayer.model.diagnosis.conditions import Condition, ConditionSeverity
 
 UNKNOWN_DEPLOY = "zlayer deploy FILE"
 TOO_LARGE_FIX = "reduce `resources`, or add a larger node"

@@ -1,0 +1,1 @@
+"""What is notable about a service, and the advice for it."""
