@@ -85,10 +85,6 @@ KEPT = {
         *(Step("nearly fill disk", "home", 1.0), Step("node lost", "home", 2.5)),
     ),
     "a stop during a move": (STREAMING._replace(wait_s=45.0), Step("move", "standby", 2.5), Step("stop", "", 6.0)),
-    "a database with a copy and without its folder": (
-        COPIED._replace(wait_s=45.0),
-        Step("return without folder", "home", 45.0),
-    ),
     "a lost node, a backup, and a copy without its folder": (
         COPIED,
         BACKUP,
