@@ -5,7 +5,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -163,7 +163,7 @@ def ship(
         environment=environment,
         branch=branch,
         dialog=dialog,
-        find_hosts=partial(_find_hosts, hosts),
+        find_hosts=cache(partial(_find_hosts, hosts)),  # asks only once
         find_port=partial(_find_port, port, builds, path),
     )
     source = read_project(reading(file=path))

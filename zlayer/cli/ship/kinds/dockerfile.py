@@ -33,6 +33,7 @@ def read(reading: Reading) -> Source | NewProject | None:
         return None
     check_is_new(file)
     build = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
+    endpoint = describe_endpoint(reading)  # refuses a wrong host before the search for the port builds the image
     port, remarks = reading.find_port(exposed_ports(file.read_bytes())), tuple[str, ...]()
     if any((folder / name).is_file() for name in _DECLARING_FILES):
         from zlayer.cli.ship.apps.own_dockerfile import offer_declared  # slow to import
@@ -40,7 +41,7 @@ def read(reading: Reading) -> Source | NewProject | None:
         if isinstance(offered := offer_declared(reading, port), Source):
             return offered
         remarks = offered
-    endpoint = describe_endpoint(reading) | {"port": port, "expose": "public"}
+    endpoint |= {"port": port, "expose": "public"}
     service = {"image": {"build": build}, "endpoints": [endpoint], KEEP_FILES: True}
     if volumes := _name_volumes(file):
         service["volumes"] = [{"name": name, "target": path} for name, path in volumes.items()]
