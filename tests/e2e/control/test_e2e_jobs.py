@@ -249,6 +249,7 @@ def test_a_single_command_runs_in_a_new_container_of_a_service(shared: Instance)
     assert name == "shop.web.2"
     shared.wait(lambda: shared.zlayer("job", "logs", "shop/web/2", check=False).stdout == "later\n", "its log")
     assert lines(shared, "single") == ["run"]
+    shared.wait(lambda: shared.json("job", "ls", "shop/web")[0]["status"] != "running", "its end")
     assert [run["status"] for run in shared.json("job", "ls", "shop/web")] == ["succeeded", "failed"]
     assert [one["replicas"] for one in shared.json("get", "services", "shop")] == [1]
     refused = shared.zlayer("job", "run", "shop/web", check=False)
