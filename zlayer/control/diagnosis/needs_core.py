@@ -13,9 +13,9 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.security.certificates import service_host
 from zlayer.model.storage.written_data import find_database
 
-# A host after `://` or a login, or before a port
+# Matches the host name in a URL (after `://` and any login), or in HOST:PORT
 _HOSTS = re.compile(r"(?:://(?:[^\s/@]*@)?([a-z0-9][a-z0-9.-]*))|(?<![\w./@:-])([a-z][a-z0-9.-]*):\d{2,5}\b", re.I)
-_REFERENCE = re.compile(r"\$\{[^${}]*\}")  # such as that of a password, whose name has a slash
+_REFERENCE = re.compile(r"\$\{[^${}]*\}")  # matches ${NAME}; a secret's name may contain a slash
 _HOST_VARIABLE = re.compile(r"HOST|SERVER|ADDR", re.I)
 _PROXY_NAMES = re.compile(r"\b(?:nginx|caddy|traefik|haproxy|envoy|varnish|proxy)\b")
 

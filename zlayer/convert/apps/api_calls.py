@@ -106,7 +106,7 @@ def connect(
 def warn_of_local_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning if the pages call localhost. `known`: the variables that have a value."""
     for file, line in project.search(_LOCAL_URL, _OF_BROWSERS):
-        before = project.code[file][max(0, line.start() - 100) : line.end()]  # a default may be on its own line
+        before = project.code[file][max(0, line.start() - 100) : line.end()]  # the variable may precede the line
         if not any(name in before for name in known) and re.search(r"(?i)fetch|axios|url|api|socket|\bio\(", line[0]):
             yield describe_local_call(f"{project.folder}/{file}".lstrip("/"))
             return

@@ -9,7 +9,7 @@ class Language(NamedTuple):
     """A language has either a `reader`, or a way to a Dockerfile."""
 
     title: str
-    markers: tuple[str, ...]  # one of these files is in the folder of each app
+    markers: tuple[str, ...]  # file names that identify an app in this language
     reader: str = ""  # the module with `read(project, declared) -> Runtime`; it is slow to import
     code: str = ""  # an expression for the paths of the source files
     dockerfile: str = ""  # how to get one

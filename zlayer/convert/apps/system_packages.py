@@ -9,7 +9,7 @@ class _Need(NamedTuple):
     headers: str = ""  # to compile, beyond those of the full official images
 
 
-# By a package of the app, also an indirect one
+# The system packages that a direct or indirect dependency of the app needs
 _NEEDS = {
     **dict.fromkeys(("psycopg2", "django-heroku", "psycopg"), _Need("libpq5")),
     "mysqlclient": _Need("libmariadb3"),

@@ -20,7 +20,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     subject: str  # shop/web, or shop/web/2 for a replica or a run
     summary: str  # one sentence without a full stop, which names the subject
     cause: str = ""  # the finding without its subject
-    fix: str = ""  # what to do, as a command if possible
+    fix: str = ""  # the advice for the operator, as a command if possible
 
 
 class Reason(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

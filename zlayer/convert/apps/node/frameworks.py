@@ -12,7 +12,7 @@ class Framework(NamedTuple):
 
     package: str
     title: str
-    majors: range | None = None  # the versions for which the other fields hold; None: it has none of them
+    majors: range | None = None  # the framework's major versions that this row describes; None: no details known
     server: str = ""
     site: str = ""  # the output folder, if there is no server
     is_single_page: bool = False

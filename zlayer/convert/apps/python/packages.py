@@ -17,7 +17,7 @@ _FIRST_WHEELS: dict[str, dict[str, tuple[int, ...]]] = {
     "pydantic": {"3.12": (1, 10, 15), "3.13": (2, 8)},
     "pydantic-core": {"3.12": (2, 6), "3.13": (2, 20)},
     "psycopg2-binary": {"3.11": (2, 9, 5), "3.12": (2, 9, 9), "3.13": (2, 9, 10)},
-    "psycopg2": {"3.13": (2, 9, 10)},  # it has no wheels, and does not compile before that
+    "psycopg2": {"3.13": (2, 9, 10)},  # psycopg2 has no Linux wheels, and earlier versions do not compile
     "asyncpg": {"3.11": (0, 27), "3.12": (0, 29), "3.13": (0, 30)},
     "greenlet": {"3.11": (1, 1, 3), "3.12": (3,), "3.13": (3, 1)},
     "sqlalchemy": {"3.13": (2, 0, 31)},  # earlier ones fail at their import
