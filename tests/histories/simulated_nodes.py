@@ -41,6 +41,7 @@ from zlayer.node.runtime.protocol import ExecResult
 STEP_S = 0.2  # the way to a node, and the way back
 LONG_S = 1.5  # what copies data takes so much longer
 MISSING = (
+    "waiting for the disk of /volumes/shop/data: "
     "the volume had data on this node, and its folder is missing. Try: put the folder back, restore a backup: "
     "zlayer restore, or choose a former copy: zlayer volume ls; to start without data: mkdir -p"
 )

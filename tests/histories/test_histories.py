@@ -6,6 +6,7 @@ import pytest
 
 from histories.simulated import method_of, simulate
 from histories.simulated_nodes import Replica
+from histories.simulated_server import STANDBY
 from histories.steps import Step, make_history, shrink
 from zlayer.data.databases.seed_making import SeedMaking
 from zlayer.data.previews import Previews
@@ -85,6 +86,10 @@ KEPT = {
         *(Step("nearly fill disk", "home", 1.0), Step("node lost", "home", 2.5)),
     ),
     "a stop during a move": (STREAMING._replace(wait_s=45.0), Step("move", "standby", 2.5), Step("stop", "", 6.0)),
+    "a database with a copy and without its folder": (
+        COPIED._replace(wait_s=45.0),
+        Step("return without folder", "home", 45.0),
+    ),
     "a lost node, a backup, and a copy without its folder": (
         COPIED,
         BACKUP,
@@ -113,6 +118,13 @@ KEPT = {
 def test_a_history_that_showed_a_fault_breaks_no_rule(name: str) -> None:
     violation, log = simulate(KEPT[name], "files")
     assert not violation, "\n".join((violation, *log))
+
+
+def test_the_copy_of_a_lost_folder_is_offered_long_before_the_next_one_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(STANDBY, "copied", "standby: {every: 24h}")
+    violation, log = simulate((COPIED._replace(wait_s=45.0), NO_FOLDER._replace(wait_s=45.0)), "files")
+    assert not violation
+    assert "--former" in log[-1]
 
 
 def test_the_leader_pauses_between_attempts_to_remove_a_standby_whose_node_just_failed() -> None:

@@ -15,7 +15,14 @@ from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.data.volumes.former_copies import FormerCopies, find_way_back, read_original
 from zlayer.data.volumes.move_plans import MovePlans
-from zlayer.data.volumes.standby_copies_core import CopyGroup, continue_record, find_copy_groups, next_copy_at, why_kept
+from zlayer.data.volumes.standby_copies_core import (
+    RETRY_S,
+    CopyGroup,
+    continue_record,
+    find_copy_groups,
+    next_copy_at,
+    why_kept,
+)
 from zlayer.data.volumes.transfer import Transfer, held, measure_volumes, prepare_copies
 from zlayer.data.volumes.volume_moves import UNEXPECTED
 from zlayer.data.volumes.volumes import Volumes
@@ -24,6 +31,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import (
     FinishCopy,
 )
+from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
 from zlayer.model.storage.former_data import STRAY_STANDBY, FormerRecord, former_id
@@ -75,7 +83,7 @@ class StandbyCopies:
                     record = self._find_record(group.volumes)
                     left_s = 0.0
                     if record is not None and not self._is_outdated(record):
-                        left_s = next_copy_at(record, group.every_s) - self._clock.now()
+                        left_s = next_copy_at(record, self._find_interval_s(group)) - self._clock.now()
                     if left_s > 0:
                         pause_s = min(pause_s, left_s)
                     elif self._reports(self._volumes.node_of(group.volumes[0])):
@@ -111,6 +119,13 @@ class StandbyCopies:
         if record.failures:
             return record.tried_at < home.replaced_at <= self._clock.now()
         return home.node == record.target or home.replaced_at != record.replaced_at or self._is_lost(record)
+
+    def _find_interval_s(self, group: CopyGroup) -> float:
+        """Return the time between two copies. It is short while a replica lacks its data: the next attempt then finds
+        the volume empty, and offers the complete copy as the way back."""
+        statuses = self._volumes.user_statuses(group.volumes)
+        kinds = {read_message(status.message, status.reason)[1].kind for status in statuses}
+        return min(group.every_s, RETRY_S) if "disk-missing" in kinds else group.every_s
 
     def _is_lost(self, record: CopyRecord) -> bool:
         return record.target is not None and (record.target,) not in self._cache.snapshot(self._tables.nodes)
@@ -281,6 +296,8 @@ class StandbyCopies:
             held_at = self._clock.now()
             await transfer.last_pass()
             held_s = self._clock.now() - held_at if users else 0.0
+            # A first copy begins while the service creates its first files
+            has_data = record.had_data or await self._has_files(record)
         different = await transfer.find_difference()
         if self._cache.snapshot(self._tables.volumes)[record.volumes[0]].value.replaced_at != record.replaced_at:
             raise ConflictError(f"volume {volume_name(record.volumes[0])} got other data during the copy")
@@ -290,7 +307,11 @@ class StandbyCopies:
                 f"the copy of volume {volume_name(different)} differs from it",
                 why="a program outside of zlayer may write to it",
             )
-        return await self._change(record, is_complete=True, next_at=held_at, held_s=held_s)
+        return await self._change(record, is_complete=True, next_at=held_at, held_s=held_s, had_data=has_data)
+
+    async def _has_files(self, record: CopyRecord) -> bool:
+        uses = await measure_volumes(self._nodes, record.source, record.volumes)
+        return not all(use.is_empty for use in uses.values())
 
     async def _publish(self, record: CopyRecord) -> CopyRecord:
         """Make the next copy the standby. Its predecessor becomes the next copy. Can be repeated."""
