@@ -148,6 +148,7 @@ static void decide_stage(struct zl_thread *t, struct zl_rush_endpoint *e, uint32
     if (is_new && r->stage == ZL_RUSH_WATCHING && t->loop.now_ns < table->created_ns + RESUME_NS)
         resume_limit(t, r, member_at(t, set, 0));
     bool was_limiting = r->stage == ZL_RUSH_LIMITING;
+    zl_rush_note_replicas(r, set->member_count, t->loop.now_ns);
     if (zl_rush_is_due(r, t->loop.now_ns))
         zl_rush_decide(r, inspect_backends(t, e, set), t->loop.now_ns);
     if (r->stage != ZL_RUSH_LIMITING)

@@ -65,7 +65,7 @@ static void start_watching(struct zl_rush *r, uint64_t now_ns) {
     r->stage = ZL_RUSH_WATCHING;
     r->window = r->last = (struct zl_rush_window){.start_ns = now_ns};
     r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = r->wasted_s = 0;
-    r->rises = r->unserved = r->probes = r->late = 0;
+    r->rises = r->unserved = r->probes = r->late = r->replicas = 0;
     r->is_behind = r->is_wasting = false;
     memset(r->kinds, 0, sizeof r->kinds);
 }
@@ -481,6 +481,20 @@ static void decide_limiting(struct zl_rush *r, struct zl_rush_backends backends,
     double limit = choose_limit(r, least, now_ns);
     r->terms.limit = fmin(LIMIT_MAX, fmax(least, limit));
     start_window(r, now_ns);
+}
+
+void zl_rush_note_replicas(struct zl_rush *r, uint32_t count, uint64_t now_ns) {
+    /* While limiting, a rollout must not raise the limit again with each replica that it replaces. */
+    if (count == r->replicas || (count < r->replicas && r->stage == ZL_RUSH_LIMITING))
+        return;
+    double growth = r->replicas > 0 ? (double)count / r->replicas : 1;
+    r->replicas = count;
+    r->capacity *= growth;
+    if (r->stage != ZL_RUSH_LIMITING || growth == 1)
+        return;
+    r->terms.limit = fmin(LIMIT_MAX, r->terms.limit * growth);
+    if (demand_at(r, now_ns) <= r->capacity)
+        r->stage = ZL_RUSH_CALM;
 }
 
 bool zl_rush_is_due(const struct zl_rush *r, uint64_t now_ns) {

@@ -19,7 +19,7 @@
  * - It applies only to the kinds of requests that lose clients or fall behind: others may not need the same workers.
  * - A client that waits longer than the others did is patient. Its request is sent, whatever the limit is.
  * - Requests are refused only after many clients were left to wait, and none was patient.
- * - It ends when it sheds hardly any request. */
+ * - It ends when it sheds hardly any request, or when new replicas can answer the demand. */
 #ifndef ZL_PROXY_RUSH_H
 #define ZL_PROXY_RUSH_H
 
@@ -82,6 +82,7 @@ struct zl_rush {
     uint8_t stage; /* enum zl_rush_stage */
     struct zl_rush_window window, last;
     double capacity;    /* heads per second */
+    uint32_t replicas;  /* that `capacity` stands for; 0: not counted yet */
     double demand;      /* moving average of the requests per second, */
     uint64_t demand_ns; /* at the last request */
     /* Of all clients; while limiting, of the patient ones. */
@@ -149,6 +150,10 @@ bool zl_rush_is_hopeless(const struct zl_rush *r, uint64_t came_ns, uint64_t now
 /* A client has left. Return whether its request becomes a probe, whose cancellation the app does not learn. Node.js
  * works on a cancelled request but does not answer it, so only probes show its queue once all clients leave. */
 bool zl_rush_take_probe(struct zl_rush *r, uint64_t now_ns);
+
+/* Record the number of backends. New ones raise the capacity and the limit in proportion. The waits would show that
+ * only after the old backends have worked off their queues, and the new ones would be idle until then. */
+void zl_rush_note_replicas(struct zl_rush *r, uint32_t count, uint64_t now_ns);
 
 /* Would zl_rush_decide decide anything? */
 bool zl_rush_is_due(const struct zl_rush *r, uint64_t now_ns);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* What load shedding gains in chosen workloads, and where it must not start. rush_search_test.c plays random ones. */
+#include "base/clock.h"
 #include "proxy/routing/rush_simulation.h"
 
 #define SEEDS 2
@@ -239,4 +240,32 @@ ZL_TEST(a_queue_of_mostly_patient_clients_is_no_rush) {
               .groups = {PAGES(.rate = 10, .to_s = 40),
                          {.pool = MAIN_POOL, .work_s = 0.1, .timeout_s = 100, .rate = 80, .to_s = 40}})
     ZL_REQUIRE(o.first_limit_s == 0);
+}
+
+/* A limit for one replica that answers 10 requests a second, while 50 arrive. Returns the present time. */
+static uint64_t overload_one_replica(struct zl_rush *r) {
+    uint64_t now_ns = 100 * ZL_NS_PER_S;
+    *r = (struct zl_rush){0};
+    zl_rush_resume(r, (struct zl_rush_terms){.limit = 6.25, .target_s = 0.5, .patient_s = 6}, now_ns);
+    zl_rush_note_replicas(r, 1, now_ns);
+    for (int i = 0; i < 1000; i++)
+        zl_rush_admit(r, 0, now_ns += ZL_NS_PER_S / 50);
+    return now_ns;
+}
+
+ZL_TEST(new_replicas_raise_the_limit_and_end_it_once_they_can_answer_all) {
+    struct zl_rush r;
+    uint64_t now_ns = overload_one_replica(&r);
+    zl_rush_note_replicas(&r, 4, now_ns);
+    ZL_REQUIRE(r.stage == ZL_RUSH_LIMITING && r.terms.limit == 25);
+    zl_rush_note_replicas(&r, 6, now_ns);
+    ZL_EQ(r.stage, ZL_RUSH_CALM);
+}
+
+ZL_TEST(a_replica_that_leaves_and_returns_raises_no_limit) {
+    struct zl_rush r;
+    uint64_t now_ns = overload_one_replica(&r);
+    for (uint32_t i = 0; i < 20; i++)
+        zl_rush_note_replicas(&r, 1 + i % 2, now_ns);
+    ZL_REQUIRE(r.stage == ZL_RUSH_LIMITING && r.terms.limit == 12.5);
 }
