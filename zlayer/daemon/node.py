@@ -158,6 +158,7 @@ def build_node(
         unreached_nodes=mesh.unreached,
     )
     wireguard.on_far_nodes = agent.note_far_nodes
+    agent.isolation.reaches_any_node = mesh.reaches_any
     agent.stats.is_arriving = lambda: mesh.is_arriving
     history = HistoryRecorder(
         paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average, agent.take_oom_kills

@@ -40,7 +40,7 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks["listeners"] = "; ".join(f"{address} port {port}: {why}" for address, port, why in applied.failed)
     if node.reloading.problem:
         checks["settings"] = node.reloading.problem
-    if disk := describe_full_disk(node.paths.data):
+    if disk := agent.disk.problem or describe_full_disk(node.paths.data):
         checks["disk"] = disk
     if firewalls := node.network.firewall_problem:
         checks["firewalls"] = firewalls

@@ -3,7 +3,7 @@
 Observed state is ordered by (attempt, phase) and only advances. Health and rotation are separate fields.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from http import HTTPStatus
 from typing import Literal
 
@@ -155,6 +155,11 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
 
 # How the check of an unhealthy replica fails, if the replica was healthy and may still serve; empty: in another way
 CheckFailure = Literal["", "timeout", "maintenance"]
+Hold = Literal["", "uncompared", "behind"]
+HOLD_TEXTS: Mapping[Hold, str] = {
+    "uncompared": "waits up to a minute for the position of its standby, because its machine has booted",
+    "behind": "gets no clients, because it lacks commits that it once had, as after a snapshot of its machine",
+}
 
 
 def is_maintenance(status: int, headers: Container[str]) -> bool:
@@ -208,6 +213,8 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     ports: tuple[int, ...] | None = None
     is_grace_ending: bool = False  # the replica is still stopping, `Stop.streams_s` after its signal
     reason: Reason | None = None  # of `message`; None: the node runs a release up to 0.5.0
+    # Set by the servers: why a running database gets no connections (`find_hold` in storage/standbys.py)
+    hold: Hold = ""
 
     @property
     def order(self) -> tuple[int, int]:
@@ -217,7 +224,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_ready(self) -> bool:
         """Whether the routing may contain the replica."""
-        return self.phase == "running" and self.health == "healthy" and not self.frozen
+        return self.phase == "running" and self.health == "healthy" and not (self.frozen or self.hold)
 
     def with_report(self, report: "AllocationStatus") -> "AllocationStatus | None":
         """Return what replaces this stored status when its node sends `report`; None: the report is outdated.

@@ -85,6 +85,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         **dict.fromkeys(("Service.variables", "Deployment.variables", "SecretRecord.variable"), 6),
         "Service.disposable": 6,
         "Targets.concurrency": 6,
+        "StandbyRecord.mark": 6,  # an older leader would never end the hold of a database
     }
 )
 

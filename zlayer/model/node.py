@@ -45,6 +45,8 @@ class NodeRecord(msgspec.Struct, frozen=True, kw_only=True):
     gpus: int = 0  # graphics cards that services may use
     # a server that stops singletons when it has lost contact to the store for long, see fencing_core.py
     is_fenced: bool = False
+    # Set by the leader: why the node gets no new work and no visitors. Its disk fails while another node is healthy
+    broken_disk: str = ""
 
     @property
     def mesh_hosts(self) -> tuple[str, ...]:
@@ -156,6 +158,8 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     failing: tuple[FailingEndpoint, ...] | None = ()  # None: the node has not watched the requests for long enough
     failing_paths: tuple[FailingPath, ...] = ()
     is_arriving: bool = False  # the machine has just started or joined, and does not reach all other nodes yet
+    failed_disk: str = ""  # why test writes have failed for 30 s; empty: they have not, or it runs an older version
+    is_disk_suspect: bool = False  # the last test write has failed or is late, or the disk has failed
 
     @property
     def shown(self) -> str:

@@ -60,7 +60,7 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     # earlier release sent the orders.
     declared: tuple[tuple[str, str], ...] | None = None
     versions: tuple[DeploymentVersion, ...] = ()
-    drained: tuple[NodeId, ...] = ()
+    drained: tuple[NodeId, ...] = ()  # nodes that visitors should avoid; also those with a broken disk
     silent: tuple[NodeId, ...] = ()  # nodes that do not report
 
 

@@ -1,7 +1,15 @@
 """The store for desired and observed state, with the semantics of etcd: interface, backends, typed records, watch
 cache."""
 
-from zlayer.store.allocation_views import allocation_spec, node_name, node_stats, replica_views, run_views, views_of
+from zlayer.store.allocation_views import (
+    allocation_spec,
+    node_name,
+    node_stats,
+    replica_views,
+    run_views,
+    views_of,
+    with_hold,
+)
 from zlayer.store.cache import WatchCache
 from zlayer.store.election import Election, ElectionLost
 from zlayer.store.keys import join_key, split_key
@@ -121,4 +129,5 @@ __all__ = [
     "unchanged",
     "version_key",
     "views_of",
+    "with_hold",
 ]

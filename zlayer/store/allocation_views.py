@@ -12,6 +12,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.fencing_core import outage_for
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeStats, OutageRecord, can_be_replaced
+from zlayer.model.storage.standbys import find_hold
 from zlayer.model.storage.volumes import bound_volumes
 from zlayer.model.workload import select_spec
 from zlayer.store.cache import WatchCache
@@ -209,6 +210,15 @@ def allocation_spec(cache: WatchCache, tables: Tables, allocation: Allocation) -
     revision = cache.snapshot(tables.revisions).get(revision_key(allocation.deployment, allocation.revision))
     own = revision.value.spec.services.get(allocation.service) if revision is not None else None
     return select_spec(allocation.workload, current, own)
+
+
+def with_hold(cache: WatchCache, tables: Tables, allocation: Allocation, status: AllocationStatus) -> AllocationStatus:
+    """Return the status with the `hold` that follows from the record of the service's standby."""
+    key = (allocation.deployment.lower(), allocation.service)
+    standby = None if allocation.run else cache.find(tables.standbys, *key).value
+    deployed = cache.find(tables.deployments, key[0]).value if standby is not None else None
+    hold = find_hold(standby, deployed.spec.services.get(key[1]) if deployed is not None else None, status)
+    return status if hold == status.hold else msgspec.structs.replace(status, hold=hold)
 
 
 def node_name(cache: WatchCache, tables: Tables, node: NodeId) -> str:

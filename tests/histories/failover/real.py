@@ -18,6 +18,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+from rig.block_disk import BlockDisk, new_boot_id
 from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import START, write_postgres_image
 from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
@@ -25,7 +26,7 @@ from rig.namespaces import Namespaces
 from rig.specs import deployment
 
 from histories.failover.rules import ViolationError, World, play
-from histories.failover.steps import LAYOUTS, History
+from histories.failover.steps import DISK_FAULTS, LAYOUTS, History
 from zlayer.config import NodeLimits
 
 QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
@@ -75,6 +76,7 @@ class RealWorld(World):
         self._frozen: dict[str, set[int]] = {}
         self._off: set[str] = set()
         self._full: set[str] = set()
+        self._disks: dict[str, BlockDisk] = {}
         self._change = 0
         self._is_drained = self._must_deploy = False
         self._actions = {step.action for steps in history.episodes for step in steps}
@@ -82,7 +84,11 @@ class RealWorld(World):
     def start(self, stack: contextlib.ExitStack) -> None:
         for machine in self.machines.values():
             machine.preparation = _LIMITS.format(msgspec.structs.asdict(self.limits))
-            if "fill_disk" in self._actions:
+            if not self._actions.isdisjoint((*DISK_FAULTS, "hang_all_disks")):
+                machine.data.mkdir()
+                disk = BlockDisk(machine.space, self._folder / f"{machine.name}.disk", machine.data)
+                self._disks[machine.name] = stack.enter_context(disk)
+            elif "fill_disk" in self._actions:
                 machine.data.mkdir()
                 machine.inside("mount", "-t", "tmpfs", "-o", "size=8g,mode=755", "zt-disk", str(machine.data))
         self._cluster.start_servers(self.servers) if self.servers > 1 else self._cluster.start()
@@ -145,7 +151,8 @@ class RealWorld(World):
         running = [
             name for name in self.names[: self.servers] if self.machines[name].server and name not in self._frozen
         ]
-        name = min(running, key=lambda name: (name in self._full) + sum(name in cut for cut in self._cuts), default="")
+        faulty = self._full | {name for name, disk in self._disks.items() if disk.fault}
+        name = min(running, key=lambda name: (name in faulty) + sum(name in cut for cut in self._cuts), default="")
         return self.machines.get(name)
 
     def type(self, *words: str, piped: str | None = None, timeout_s: float = 30) -> str | None:
@@ -189,6 +196,13 @@ class RealWorld(World):
         limit, *rows = map(int, output.replace("|", " ").split())
         return set(rows), limit
 
+    async def list_problems(self) -> list[str] | None:
+        server = self._find_server()
+        if server is None or (server.name in self._disks and self._disks[server.name].fault):
+            return None
+        found = self._get("problems")
+        return [one["summary"] for one in found["problems"] if "backup" not in one["summary"]] if found else None
+
     async def count_kept_copies(self) -> int:
         return sum(former.get("left_s") is None for volume in self._get("volumes") for former in volume["formers"])
 
@@ -209,10 +223,15 @@ class RealWorld(World):
             await self.cut_pair(name, other)
 
     async def power_off(self, name: str) -> None:
+        if name in self._disks:
+            self._disks[name].thaw()  # a process that waits for a frozen disk cannot be killed
         await self.freeze(name)  # no process says goodbye
         await self.kill_control(name)
         self.machines[name].simulate_reboot(keeps=self.machines[name].data)
         _signal(self._frozen.pop(name), signal.SIGCONT)  # the test's registry
+        new_boot_id(self.machines[name].space, self._folder)
+        if name in self._disks:
+            self._disks[name].repair()
         self._off.add(name)
 
     async def reboot(self, name: str) -> None:
@@ -229,6 +248,8 @@ class RealWorld(World):
         await self.isolate(name)
 
     async def kill_control(self, name: str) -> None:
+        if name in self._disks:
+            self._disks[name].thaw()
         if self.machines[name].server is not None:
             self.machines[name].kill_server()
 
@@ -241,11 +262,41 @@ class RealWorld(World):
         """Leave no space, and let PostgreSQL crash, as it does without space for its log."""
         machine = self.machines[name]
         self._full.add(name)
+        shrink = f"mount -o remount,size=$(($(df -k --output=used . | tail -1) + 20000))k zt-disk {machine.data}"
+        if name in self._disks:
+            if self._disks[name].fault:  # nothing can be written to it
+                self._full.remove(name)
+                return
+            shrink = "fallocate -l $(($(df -k --output=avail . | tail -1) - 20000))k filler/most"
         script = f"""cd {machine.data}; rm -f volumes/*/data/db/postmaster.pid; mkdir -p filler
-            mount -o remount,size=$(($(df -k --output=used . | tail -1) + 20000))k zt-disk {machine.data}
+            {shrink}
             cat /dev/zero >>filler/zeros || true"""
         machine.inside("sh", "-c", script)
         _signal(find_processes(machine, "postgres -D"), signal.SIGKILL)
+
+    async def hang_disk(self, name: str) -> None:
+        self._disks[name].hang()
+
+    async def slow_disk(self, name: str) -> None:
+        self._disks[name].slow_down(self.limits.gone_s)
+
+    async def break_disk(self, name: str) -> None:
+        self._disks[name].fail()
+
+    async def take_snapshot(self, name: str) -> None:
+        machine = self.machines[name]
+        pids = {*machine.space.processes(), *machine.container_pids()}
+        _signal(pids, signal.SIGSTOP)  # a provider copies the disk of one moment
+        try:
+            machine.inside(
+                "sh", "-ec", 'rm -rf "$1"; cp -ax "$0" "$1"', str(machine.data), str(self._folder / "snapshot")
+            )
+        finally:
+            _signal(pids, signal.SIGCONT)
+
+    async def restore_snapshot(self, name: str) -> None:
+        script = 'find "$0" -mindepth 1 -delete; cp -a "$1"/. "$0"'
+        self.machines[name].inside("sh", "-ec", script, str(self.machines[name].data), str(self._folder / "snapshot"))
 
     async def drain(self, name: str) -> None:
         self.type("node", "drain", name, "--yes", "--timeout", "0s")
@@ -278,6 +329,8 @@ class RealWorld(World):
         self.sql("select pg_reload_conf()")
 
     async def repair(self, name: str) -> None:
+        for broken in [name for name, disk in self._disks.items() if disk.fault == "broken"]:
+            await self.power_off(broken)  # a file system that has shut down must be mounted again
         self._end_faults()
         self._off.clear()
         for machine in self.machines.values():
@@ -291,12 +344,17 @@ class RealWorld(World):
 
     def _end_faults(self) -> None:
         self._join(self._cuts)
+        for disk in self._disks.values():
+            disk.thaw()
         while self._frozen:
             self.thawed_at.append(time.monotonic())
             _signal(self._frozen.popitem()[1], signal.SIGCONT)
         while self._full:
             machine = self.machines[self._full.pop()]
-            machine.inside("mount", "-o", "remount,size=8g", "zt-disk", str(machine.data))
+            if machine.name in self._disks:
+                machine.inside("rm", "-rf", str(machine.data / "filler"))
+            else:
+                machine.inside("mount", "-o", "remount,size=8g", "zt-disk", str(machine.data))
 
 
 @contextlib.contextmanager

@@ -9,7 +9,7 @@ from typing import Any
 
 from rig.data.row_client import Ack, longest_pause_s
 
-from histories.failover.steps import LAYOUTS, LONG, History, Step
+from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, SNAPSHOTS, History, Step
 from zlayer.config import NodeLimits
 
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
@@ -17,7 +17,9 @@ SETTLE_S = 600.0
 UNNOTICED_S = 10.0  # a pause of this length is no interruption
 RESET_SEEN_S = 3.0  # until its next check, the leader cannot know that a user has removed the synchronous standby
 LOSSES = ("power_off", "isolate", "freeze")
-FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control")
+FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control", *DISK_FAULTS, "boot_snapshot", "flap")
+UNREPORTED_S = 60.0  # for so long, clients may be unable to write without a problem in `zlayer status`
+HUNG_DISK_S = 60.0  # until writes resume with a synchronous standby
 
 
 class ViolationError(Exception):
@@ -38,6 +40,7 @@ class World(abc.ABC):
         self.acks: list[Ack] = []
         self.beats: list[Ack] = []  # moments at which the singleton ran; `client` is its machine
         self.thawed_at: list[float] = []
+        self.snapshot_age_s = 20.0
 
     def now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -59,6 +62,37 @@ class World(abc.ABC):
         """End all faults and drains."""
 
     @abc.abstractmethod
+    async def take_snapshot(self, name: str) -> None:
+        """Copy the machine's disk, as its provider would."""
+
+    @abc.abstractmethod
+    async def restore_snapshot(self, name: str) -> None:
+        """Give a machine without power the disk of its snapshot."""
+
+    async def boot_snapshot(self, name: str, *, with_all: bool = False) -> None:
+        await self.take_snapshot(name)
+        await asyncio.sleep(self.snapshot_age_s)
+        for one in self.names if with_all else [name]:
+            await self.power_off(one)
+        await self.restore_snapshot(name)
+        await self.repair("")
+
+    async def boot_site_snapshot(self, name: str) -> None:
+        await self.boot_snapshot(name, with_all=True)
+
+    async def hang_all_disks(self, name: str) -> None:
+        for one in self.names:
+            await self.hang_disk(one)
+
+    async def flap(self, name: str) -> None:
+        """Cut the machine off again and again, for about the length of its lease."""
+        for share in (0.3, 1.2, 0.6, 1.6, 0.9):
+            await self.isolate(name)
+            await asyncio.sleep(share * self.limits.lease_s)
+            await self.repair("")
+            await asyncio.sleep(share * self.limits.lease_s / 2)
+
+    @abc.abstractmethod
     async def read_standby(self) -> dict[str, Any]:
         """Return the standby as the API shows it; nothing if no server answers."""
 
@@ -73,6 +107,10 @@ class World(abc.ABC):
     @abc.abstractmethod
     async def read_database(self, *, of_standby: bool = False) -> tuple[set[int], int] | None:
         """Return the rows, and the `max_connections` of the settings; None: it does not answer."""
+
+    @abc.abstractmethod
+    async def list_problems(self) -> list[str] | None:
+        """Return the problems of `zlayer status` on a healthy server; None: there is no such server."""
 
     @abc.abstractmethod
     async def count_kept_copies(self) -> int:
@@ -178,7 +216,8 @@ def check_deadlines(world: World, episode: Episode) -> Iterator[str]:
 
 def check_reasons(world: World, episode: Episode) -> Iterator[str]:
     step, has_moved = episode.steps[0], episode.after.roles["primary"] != episode.roles["primary"]
-    if episode.has_failed_over and not episode.has(*{*FAULTS} - {"restart_control"}, "fill_disk", "drain"):
+    reasons = (*{*FAULTS} - {"restart_control"}, *SNAPSHOTS, "fill_disk", "drain")
+    if episode.has_failed_over and not episode.has(*reasons):
         yield "a failover has no reason"
     if has_moved and not episode.has_failed_over and not episode.has("drain", "restore"):
         yield "a failover is not reported"
@@ -186,6 +225,19 @@ def check_reasons(world: World, episode: Episode) -> Iterator[str]:
     must_move = step[:3] == ("fill_disk", "primary", LONG) and episode.standby.get("is_synchronous") and has_leader
     if must_move and not any(episode.step_ends[0] - 5 < ack.at < episode.step_ends[0] for ack in world.acks):
         yield "the database stays on a full disk"
+
+
+def check_broken_disk(world: World, episode: Episode) -> Iterator[str]:
+    """A synchronous standby takes over from a broken disk, and commits do not wait for a standby that has one."""
+    step, roles = episode.steps[0], episode.roles
+    is_only_server = world.servers == 1 and roles[step.role] == "node-1"
+    if step.action not in DISK_FAULTS or is_only_server:
+        return
+    if roles[step.role] != roles["primary"] or episode.standby.get("is_synchronous"):
+        span = (episode.begun_at, episode.step_ends[0])
+        for client in sorted({*world.names} - {roles[step.role]}):
+            if (pause_s := longest_pause_s(world.acks, client, *span)) > HUNG_DISK_S:
+                yield f"writes resume too late after a fault of a disk: after {pause_s:.0f} s on {client}"
 
 
 def check_predictions(world: World, episode: Episode) -> Iterator[str]:
@@ -217,11 +269,29 @@ def is_single_loss(steps: tuple[Step, ...]) -> bool:
     since_repair = itertools.takewhile(lambda step: step.action != "repair", reversed(steps[:-1]))
     if any(step.action == "reboot" and not step.pause for step in steps[-2:-1]):
         return False  # that machine has not started yet
-    lasting = (*LOSSES, "cut_pair", "kill_control", "fill_disk")
+    lasting = (*LOSSES, "cut_pair", "kill_control", "fill_disk", *DISK_FAULTS)
     return steps[-1].action in (*LOSSES, "reboot") and not any(step.action in lasting for step in since_repair)
 
 
-CHECKS = (check_one_at_a_time, check_healthy_pair, check_deadlines, check_rows, check_reasons, check_predictions)
+CHECKS = (
+    check_one_at_a_time,
+    check_healthy_pair,
+    check_deadlines,
+    check_rows,
+    check_reasons,
+    check_broken_disk,
+    check_predictions,
+)
+
+
+async def pause_and_check_status(world: World, pause_s: float) -> None:
+    """Let time pass. While no client can write for a minute, `zlayer status` must name a problem."""
+    until = world.now() + pause_s
+    while (left_s := until - world.now()) > 0:
+        await asyncio.sleep(min(left_s, 20.0))
+        is_down = world.now() > world.acks[-1].at + UNREPORTED_S
+        if is_down and await world.list_problems() == [] and world.now() > world.acks[-1].at + UNREPORTED_S:
+            raise ViolationError("no client has written for a minute, and `zlayer status` names no problem")
 
 
 async def settle(world: World, limit_s: float = SETTLE_S) -> tuple[Episode, set[int]]:
@@ -269,7 +339,7 @@ async def play(world: World, history: History, log: list[str]) -> None:
             if number == 0 and step.action in LOSSES and not episode.predictions:
                 raise ViolationError("a healthy cluster makes no prediction")
             await getattr(world, step.action)(*names)
-            await asyncio.sleep(step.pause * world.limits.gone_s)
+            await pause_and_check_status(world, step.pause * world.limits.gone_s)
             episode.step_ends.append(world.now())
             episode.standby_nodes.add((await world.read_standby()).get("node", ""))
         log.append(f"{world.now():.0f}: repair")

@@ -43,6 +43,7 @@ from zlayer.store import CLUSTER, LEADER, Tables, WatchCache, allocation_spec
 TICK_S = 1.0
 ELECTION_S = 3.0
 RECORDS_PER_TICK = 12  # a standby that is behind catches up slowly
+LOOK_S = 60.0  # until the leader has looked at a standby that has returned from a snapshot
 KEY = ("shop", "db")
 
 
@@ -67,10 +68,12 @@ class SimulatedWorld(World):
             self.machines[name] = Machine(record, self.servers, target, folder / name)
         self.cuts: set[frozenset[str]] = set()
         self.server: Server | None = None
-        self._leader, self._led_at = "", 0.0
+        self._leader, self._led_at, self._elected_at = "", 0.0, 0.0
         self._outdated: WatchCache | None = None  # what a former leader knows
         self._rows, self._change = itertools.count(1), 0
         self._reset_periods: set[str] = set()  # in which the user removed the setting
+        self._routed: set[int] = set()  # the pids of primaries
+        self._restored, self._restored_at = "", 0.0  # the last machine that has got its snapshot
         self._commands: list[asyncio.Task[object]] = []
 
     async def start(self, group: asyncio.TaskGroup) -> None:
@@ -96,8 +99,11 @@ class SimulatedWorld(World):
 
     def _reaches_store(self, machine: Machine) -> bool:
         if self.servers == 1:
-            return self._is_linked(machine, self.machines["node-1"]) and self.machines["node-1"].fence is not None
-        return any(self._is_linked(machine, other) for other in self.machines.values() if other is not machine)
+            server = self.machines["node-1"]
+            return self._is_linked(machine, server) and server.fence is not None and not server.disk
+        voters = [one for one in self.machines.values() if not one.disk]
+        reached = [one for one in voters if self._is_linked(machine, one)]
+        return any(self._is_linked(one, other) for one in reached for other in voters if other is not one)
 
     async def _keep_ticking(self) -> None:
         for tick in itertools.count():
@@ -117,7 +123,9 @@ class SimulatedWorld(World):
 
     async def _elect(self) -> None:
         servers = [self.machines[name] for name in self.names[: self.servers]]
-        able = [one.name for one in servers if one.fence and self._reaches_store(one)]
+        able = [
+            one.name for one in servers if one.fence and self._reaches_store(one) and not one.disk_health.has_failed
+        ]
         named = (await self.tables.leader.get(LEADER)).value
         if self._leader in able and named.holder == self._leader:
             self._led_at = self.now()
@@ -127,6 +135,7 @@ class SimulatedWorld(World):
         elif able and self.now() > self._led_at + ELECTION_S:
             self._leader = named.holder if named and named.holder in able else self._chance.choice(able)
             await self.name_leader(self._leader)
+            self._elected_at = self.now()
             self.server = Server(self._records, self.cache, self.machines, Style("files", False), [])
         for machine in self.machines.values():
             machine.is_cut = not (
@@ -157,6 +166,7 @@ class SimulatedWorld(World):
             return
         if machine.fence is None and machine.wants_control and (self.servers == 1 or self._reaches_store(machine)):
             machine.start_control()
+        machine.test_disk()
         await machine.apply_fence(self.now(), asks=tick % 5 == 0)
         if (fence := machine.fence) is None or not self._reaches_store(machine):
             return
@@ -165,10 +175,13 @@ class SimulatedWorld(World):
             fence.note_edition(KNOWN.newest)
         machine.reported_at, full = self.now(), "the disk is full" * machine.is_full
         fence.servers.record_answer(self.now())
-        if (stats := self._find_stats(machine)) is None or stats.full_disk != full:
-            stats = NodeStats(node=machine.name, at=self._clock.now(), routing_revision=10**9, full_disk=full)
+        health = machine.disk_health
+        disk = {"full_disk": full, "failed_disk": health.why * health.has_failed, "is_disk_suspect": health.is_suspect}
+        if (stats := self._find_stats(machine)) is None or replace(stats, **disk) != stats:
+            stats = NodeStats(node=machine.name, at=self._clock.now(), routing_revision=10**9, **disk)
             await self.tables.stats.put(machine.name, stats)
-        if not machine.is_up or machine.idle_at == self.cache.revision:
+        # An agent writes each step down before it takes it
+        if not machine.is_up or machine.idle_at == self.cache.revision or machine.disk in ("hung", "slow"):
             return
         allocations = (record.value for record in self.cache.snapshot(self.tables.allocations).values())
         orders = {one.id: one for one in allocations if one.node == machine.name}
@@ -183,9 +196,13 @@ class SimulatedWorld(World):
         )
         machine.idle_at = 0 if is_due else self.cache.revision
         statuses = (replica.status for replica in machine.replicas.values())
-        if changed := [one for one in statuses if self.cache.find(self.tables.status, one.id).value != one]:
+        if changed := [one for one in statuses if not self._is_stored(one)]:
             await fence.guard()
             await self._upstream.report_status(changed)
+
+    def _is_stored(self, status: AllocationStatus) -> bool:
+        stored = self.cache.find(self.tables.status, status.id).value
+        return stored is not None and replace(stored, hold="") == status
 
     def _obey(self, machine: Machine, wanted: Allocation) -> None:
         replica, now = machine.replicas.get(wanted.id), self._clock.now()
@@ -205,15 +222,16 @@ class SimulatedWorld(World):
             return
         if replica.service.volumes:
             folder = machine.open(replica.volume)
-            if machine.is_full or replica.service.command.entrypoint or folder is None:
+            if machine.is_full or machine.disk or replica.service.command.entrypoint or folder is None:
                 machine.stop(replica, "ended")
                 return
             if replica.service.follows and not self._copy_primary(machine, replica, folder):
                 return
             machine.initialize(folder, replica)
             own, replica.folder = machine.database(folder), folder
-            own.limit = max(own.setting, own.least * folder.is_standby)
-        times = {"healthy_since": now, "started_at": now}
+            own.limit, own.started_at = max(own.setting, own.least * folder.is_standby), len(own.log)
+            own.log += [] if folder.is_standby else [0]  # the checkpoint of the start
+        times = {"healthy_since": now, "started_at": now, "boot": str(machine.boots)}
         replica.status = replace(
             replica.status, phase="running", health="healthy", pid=next(PIDS), address4="10.200.1.7", **times
         )
@@ -225,9 +243,18 @@ class SimulatedWorld(World):
             if machine.is_up:
                 yield from ((machine, one, machine.database(one.folder)) for one in machine.running(name))
 
+    def _list_reachable(self) -> Iterator[tuple[Machine, Replica, Postgres]]:
+        """Yield the primaries that were once in the routing, and that the servers do not hold now."""
+        for machine, replica, own in self.list_databases():
+            stored = self.cache.find(self.tables.status, replica.status.id).value
+            if stored is not None and stored.pid == replica.status.pid:
+                (self._routed.discard if stored.hold else self._routed.add)(stored.pid)
+            if replica.status.pid in self._routed:
+                yield machine, replica, own
+
     def _copy_primary(self, machine: Machine, replica: Replica, folder: Folder) -> bool:
         build = replica.service.init.steps[0].action.argv[-1]
-        for source, primary, original in self.list_databases():
+        for source, primary, original in self._list_reachable():
             if folder.build != build and self._is_linked(machine, source) and source.name == self._find_home():
                 folder.fill_from(primary.folder)
                 folder.build, folder.is_standby, original.slot, own = build, True, build, machine.database(folder)
@@ -240,9 +267,9 @@ class SimulatedWorld(World):
     def _write_rows(self) -> None:
         """Let each client write to every primary that it reaches, as a pool with old connections would."""
         now = self.now()
-        for machine, replica, own in self.list_databases():
+        for machine, replica, own in self._list_reachable():
             for client in self.machines.values():
-                if self._is_linked(client, machine) and client.name not in own.waiting:
+                if self._is_linked(client, machine) and machine.can_flush and client.name not in own.waiting:
                     own.log.append(next(self._rows))
                     replica.folder.rows.add(own.log[-1])
                     own.waiting[client.name] = (own.log[-1], now, len(own.log))
@@ -261,12 +288,14 @@ class SimulatedWorld(World):
         standbys = list(self.list_databases("shop-db-standby"))
         for *_, copy in standbys:
             copy.reaches_primary = False
-        for machine, _, own in self.list_databases():
+        for *_, own in self.list_databases():
             own.standby = None
+        for machine, _, own in self._list_reachable():
             for other, replica, copy in standbys:
                 copy.reaches_primary |= (is_linked := self._is_linked(machine, other))
-                if is_linked and replica.folder.is_standby and own.slot == replica.folder.build:
-                    copy.log += own.log[len(copy.log) : len(copy.log) + RECORDS_PER_TICK]
+                is_admitted = own.slot == replica.folder.build and not own.refuses_standby
+                if is_linked and replica.folder.is_standby and is_admitted:
+                    copy.log += own.log[len(copy.log) : len(copy.log) + RECORDS_PER_TICK * other.can_flush]
                     own.standby, own.replied_at, copy.least, copy.shut_down_at = copy, self.now(), own.limit, 0.0
                     if copy.limit >= copy.least:
                         replica.folder.rows.update(copy.log[copy.replayed :])
@@ -278,6 +307,8 @@ class SimulatedWorld(World):
         if record and record.waiting_volume and not record.period:
             self._outdated = self.cache.freeze()
         if record is None or not record.is_synchronous or record.period in self._reset_periods:
+            return
+        if record.node == self._restored and self.now() < self._restored_at + LOOK_S:
             return
         folder = self.machines[record.node].folders.get((("shop-db-standby", "data"), ""))
         for machine, _, own in self.list_databases():
@@ -295,9 +326,10 @@ class SimulatedWorld(World):
                 return True
         return False
 
-    async def _send(self, *, is_broken: bool = False, **more: object) -> None:
+    async def _send(self, *, is_broken: bool = False, without: str = "", **more: object) -> None:
         one = {"image": {"name": "app:1"}, "placement": {"singleton": True}}
-        text = deployment("shop", db=self.database("database:17", self._change, is_broken=is_broken) | more, one=one)
+        db = self.database("database:17", self._change, is_broken=is_broken) | more
+        text = deployment("shop", db={key: value for key, value in db.items() if key != without}, one=one)
         spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()
         await self._type(lambda server: server.admission.admit(spec))
 
@@ -330,6 +362,11 @@ class SimulatedWorld(World):
     async def read_database(self, *, of_standby: bool = False) -> tuple[set[int], int] | None:
         found = self.list_databases("shop-db-standby" if of_standby else "shop")
         return next(((set(replica.folder.rows), own.setting) for _, replica, own in found), None)
+
+    async def list_problems(self) -> list[str] | None:
+        if self.server is None or self.now() < self._elected_at + LOOK_S:
+            return None
+        return [one.summary for one in self.server.problems.list().problems if "backup" not in one.summary]
 
     async def count_kept_copies(self) -> int:
         return sum(former.left_s is None for view in self.server.volumes.list() for former in view.formers)
@@ -370,6 +407,25 @@ class SimulatedWorld(World):
         for replica in machine.replicas.values():
             if replica.folder is not None:
                 machine.stop(replica, "ended")
+
+    async def hang_disk(self, name: str) -> None:
+        self.machines[name].disk, self.machines[name].answers_without_disk = "hung", self._chance.random() < 0.5
+
+    async def slow_disk(self, name: str) -> None:
+        self.machines[name].disk = "slow"
+
+    async def break_disk(self, name: str) -> None:
+        await self.fill_disk(name)
+        self.machines[name].disk, self.machines[name].is_full = "broken", False
+
+    async def take_snapshot(self, name: str) -> None:
+        self.snapshot_age_s = self._chance.choice((2.0, 5.0, 30.0))
+        self.machines[name].take_snapshot()
+
+    async def restore_snapshot(self, name: str) -> None:
+        self.machines[name].restore_snapshot()
+        self._restored, self._restored_at = name, self.now()
+        await asyncio.sleep(self._chance.uniform(2, 25))
 
     async def drain(self, name: str) -> None:
         await self._type(lambda server: server.admission.drain_node(name, drained=True))
@@ -412,6 +468,7 @@ class SimulatedWorld(World):
             self.thawed_at += [self.now()] * machine.is_frozen
             machine.is_on = machine.wants_control = True
             machine.is_frozen = machine.is_full = False
+            machine.disk, machine.idle_at = "", 0
 
 
 def simulate(history: History, story: Callable[..., Awaitable[None]] = play) -> tuple[str, list[str]]:

@@ -1,9 +1,10 @@
 """A machine with a model of PostgreSQL's replication. Its fence is the product's, on the virtual clock."""
 
 import asyncio
+import copy
 import dataclasses
 import itertools
-from collections.abc import Iterable
+from collections.abc import AsyncGenerator, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -12,22 +13,27 @@ import msgspec
 from histories.simulated_nodes import Folder, Node, Replica, Target
 from histories.simulated_server import CONFIG
 from histories.virtual_time import VirtualClock
-from zlayer.data.standby import commits_core, standby_core
+from zlayer.data.standby import commits_core, positions_core, standby_core
 from zlayer.errors import HostError
 from zlayer.model.allocation import ExitRecord
 from zlayer.model.fencing_core import can_be_outvoted
 from zlayer.model.node import NodeRecord
+from zlayer.node.agent import disk_health_core
 from zlayer.node.agent.fence import Fence, _WatchList
 from zlayer.node.agent.node_fence import CONTACT_COMMAND, NodeFence, Running
 from zlayer.node.runtime.protocol import ExecResult
 
 PIDS = itertools.count(1)
+SLOW_TICKS = 70  # between two flushes of a slow disk
 _NAMES = ("prepare", "watch", "inspect", "probe", "promote", "read_part", "write_parts", "shut_down", "last_shutdown")
 COMMANDS = {getattr(standby_core, f"{name}_command")(): name for name in _NAMES} | {
     commits_core.READ_COMMAND: "read",
     commits_core.CHANGE_COMMAND: "change",
     commits_core.BARRIER_COMMAND: "barrier",
     CONTACT_COMMAND: "contact",
+    positions_core.POSITION_COMMAND: "position",
+    positions_core.ADMIT_COMMAND: "admit",
+    positions_core.REFUSE_COMMAND: "refuse",
 }
 
 
@@ -43,6 +49,8 @@ class Postgres:
     least: int = 100  # in the control file
     digest: str = "-"
     replayed: int = 0
+    started_at: int = 0  # the end of the log at the last start
+    refuses_standby: bool = False
     shut_down_at: float = 0.0  # if the log ends with a shutdown
     standby: "Postgres | None" = None  # connected
     replied_at: float = 0.0
@@ -77,6 +85,12 @@ class Machine(Node):
         self.fence: NodeFence | None = None
         self.wants_control = True
         self.is_frozen = False
+        self.boots = 1
+        self.disk = ""  # its fault: hung, broken or slow
+        self.disk_health = disk_health_core.DiskHealth()
+        self.answers_without_disk = False  # PostgreSQL may answer from memory while its disk hangs
+        self._faulty_ticks = 0
+        self._snapshot: tuple[Any, ...] = ()
         self.idle_at = 0  # the revision whose orders need no further work
         self.reported_at = 0.0
         self.closed_at: dict[int, float] = {}  # by pid
@@ -88,6 +102,38 @@ class Machine(Node):
     @property
     def is_up(self) -> bool:
         return self.is_on and not self.is_frozen
+
+    @property
+    def can_flush(self) -> bool:
+        return not self.disk or (self.disk == "slow" and self._faulty_ticks % SLOW_TICKS == 0)
+
+    def test_disk(self) -> None:
+        """Do in one tick what the agent's probe does."""
+        self._faulty_ticks = self._faulty_ticks + 1 if self.disk else 0
+        deadline_s, health = disk_health_core.DEADLINE_S, self.disk_health
+        if not self.disk:
+            self.disk_health = disk_health_core.note_success(health)
+        elif self._faulty_ticks >= deadline_s:
+            passed_s = deadline_s if self._faulty_ticks == deadline_s else 1.0
+            self.disk_health = disk_health_core.note_failure(health, passed_s, f"it is {self.disk}")
+
+    def take_snapshot(self) -> None:
+        for folder in self.folders.values():
+            self.database(folder)
+        unconnected = {key: dataclasses.replace(one, standby=None, waiting={}) for key, one in self._databases.items()}
+        self._snapshot = copy.deepcopy((self.folders, unconnected, self.noted))
+
+    def restore_snapshot(self) -> None:
+        self.folders, self._databases, self.noted = self._snapshot
+
+    async def work(self, work: Any, chunks: Any) -> AsyncGenerator[bytes, None]:
+        is_read = getattr(work, "argv", None) == commits_core.READ_COMMAND
+        while self.disk == "hung" and not (is_read and self.answers_without_disk):  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(1)
+        if self.disk == "broken":
+            raise HostError("Input/output error")
+        async for answer in super().work(work, chunks):
+            yield answer
 
     def database(self, folder: Folder) -> Postgres:
         if folder.inode not in self._databases:
@@ -107,6 +153,7 @@ class Machine(Node):
     def lose_power(self) -> None:
         self.is_on, self.is_frozen, self.fence = False, False, None
         self._files.clear()
+        self.boots, self.disk_health, self._faulty_ticks = self.boots + 1, disk_health_core.DiskHealth(), 0
         for running in self.list_running():
             self.stop(self.replicas[running.id], "shut-down")
 
@@ -161,7 +208,11 @@ class Machine(Node):
         end, flushed = len(own.log), own.standby and len(own.standby.log)
         match command:
             case "prepare":
-                own.slot, own.standby = "", None
+                own.slot, own.standby, own.refuses_standby = "", None, False
+            case "admit" | "refuse":
+                own.refuses_standby = command == "refuse"
+            case "position":
+                return msgspec.json.encode({"timeline": 1, "replayed": own.replayed, "received": end}).decode()
             case "change" if own.names == env["FROM_NAMES"]:
                 own.names = env["TO_NAMES"]
             case "contact":
@@ -177,6 +228,8 @@ class Machine(Node):
                 folder.is_standby, folder.rows = False, set(own.log) - {0}
             case "read":
                 state = {"position": end, "flushed": flushed, "is_awaited": bool(own.names and own.standby)}
+                state |= {"system_id": str(folder.system_id), "timeline": 1, "started_at": own.started_at}
+                state |= {"is_flushing": not self.can_flush}
                 return msgspec.json.encode({"names": own.names, "saved_names": own.names, **state}).decode()
         lacking = f"max_connections={own.least}" if own.limit < own.least else "-"
         slot = f"{'streaming' if own.standby else '-'} 0 {'reserved' if own.slot else 'lost'}"

@@ -25,6 +25,10 @@ ACTIONS = {  # name of the worlds' method: weight
     "reset_system": 1,
     "repair": 3,
 }
+# Of machines that are broken, but not dead. The last episode of a history has one of these
+DISK_FAULTS = ("hang_disk", "break_disk", "slow_disk")
+SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot")  # the second one: after all machines have lost their power
+BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap")
 LONG = 1.5  # every deadline of fencing has passed
 
 
@@ -56,4 +60,8 @@ def make_history(seed: int) -> History:
 
     sizes = chance.choices((1, 2, 3, 5), k=3)
     episodes = tuple(tuple(draw(is_last=number == size - 1) for number in range(size)) for size in sizes)
+    broken = (Step(chance.choice(BREAKAGES), chance.choice(ROLES)),)
+    if broken[0].action in DISK_FAULTS and chance.random() < 0.5:  # a further step meets the broken disk
+        broken = (broken[0]._replace(pause=round(chance.uniform(0, 0.6), 3)), draw(is_last=True))
+    episodes += (broken,)
     return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes)

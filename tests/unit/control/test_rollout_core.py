@@ -15,7 +15,7 @@ from zlayer.control.rollout.rollout_core import (
     Yield,
     next_rollout_step,
 )
-from zlayer.control.rollout.service_core import ServiceState
+from zlayer.control.rollout.service_core import Groups, ServiceState
 from zlayer.control.rollout.startup_core import Others
 from zlayer.control.rollout.steady_core import is_steady
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
@@ -527,6 +527,21 @@ def test_a_replica_that_cannot_start_on_a_full_disk_is_placed_again() -> None:
 )
 def test_other_replicas_stay_on_a_full_disk(given: ServiceState) -> None:
     assert actions(given) == ()
+
+
+def test_a_replica_on_a_broken_disk_serves_until_its_successor_does() -> None:
+    assert actions(state(view(1), wanted=1, broken=frozenset({NODE}))) == (Create(1),)
+
+
+def test_a_replica_with_data_stays_on_a_broken_disk() -> None:
+    assert actions(state(view(1), wanted=1, spec=OWN, broken=frozenset({NODE}))) == ()
+
+
+@pytest.mark.parametrize(("strategy", "is_forgotten"), [("rolling", True), ("recreate", False)])
+def test_a_stop_that_hangs_on_a_broken_disk_delays_only_what_must_not_run_twice(strategy, is_forgotten) -> None:
+    spec = msgspec.structs.replace(SPEC, update=Update(strategy=strategy))
+    given = state(view(1, desired="stopped", stopped_at=NOW - 11), spec=spec, broken=frozenset({NODE}))
+    assert bool(Groups(given, NOW).gone) == is_forgotten
 
 
 def failed_after_its_pull(created_at: float, phase: str = "stopped") -> ServiceState:

@@ -38,8 +38,10 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     name = details.node.name
     stuck = _replicas_without_successor(client, details)
     switching = _find_standbys(client, stuck)
-    for service, other in switching.items():
-        click.echo(printable(f"{service}: its standby on {other} takes over; open connections end"), err=True)
+    for service, standby in switching.items():
+        click.echo(printable(f"{service}: its standby on {standby.node} takes over; open connections end"), err=True)
+        if standby.unreplicated:
+            click.echo(printable(f"warning: {service} loses: {', '.join(standby.unreplicated)}"), err=True)
     waiting = [] if is_forced else [service for service in details.switching if service not in switching]
     for service in waiting:
         click.echo(printable(f"{service}: serves until its standby is ready to take over"), err=True)
@@ -149,8 +151,8 @@ def _undrained(name: str, switching: Sequence[str]) -> ConflictError:
     )
 
 
-def _find_standbys(client: ApiClient, stuck: Iterable[str]) -> dict[str, str]:
-    """Return the node of the standby for each service of these replicas that will switch over to it."""
+def _find_standbys(client: ApiClient, stuck: Iterable[str]) -> dict[str, StandbyView]:
+    """Return the standby for each service of these replicas that will switch over to it."""
     services = {replica.rpartition("/")[0] for replica in stuck}
     if not services:
         return {}
@@ -160,9 +162,7 @@ def _find_standbys(client: ApiClient, stuck: Iterable[str]) -> dict[str, str]:
     except ApiError:  # the first release has no standbys
         return {}
     return {
-        one.service: one.node
-        for one in standbys
-        if one.can_switch_over and one.service in services and one.node in usable
+        one.service: one for one in standbys if one.can_switch_over and one.service in services and one.node in usable
     }
 
 

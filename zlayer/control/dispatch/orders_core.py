@@ -117,7 +117,7 @@ class ClusterOrders:
             images=tuple(image for deployment in deployments for image in deployment.images),
             declared=tuple(service for deployment in deployments for service in deployment.declared),
             versions=tuple(version for deployment in deployments for version in deployment.versions),
-            drained=tuple(node.id for node in state.nodes if node.is_drained),
+            drained=tuple(node.id for node in state.nodes if node.is_drained or node.broken_disk),
             silent=state.silent,
         )
         memos.keep(state)

@@ -43,6 +43,7 @@ from zlayer.store import (
     read_sealed_secret,
     unchanged,
     views_of,
+    with_hold,
 )
 
 log = logging.getLogger(__name__)
@@ -106,6 +107,7 @@ class StoreUpstream:
                     node,
                     is_drained=stored.value.is_drained,
                     is_cordoned=stored.value.is_cordoned,
+                    broken_disk=stored.value.broken_disk,
                     service=stored.value.service,
                     labels=labels,
                     mesh_key=node.mesh_key or stored.value.mesh_key,
@@ -278,7 +280,7 @@ class StoreUpstream:
                 if newest is None:
                     log.info("stale status dropped", extra={"allocation": status.id, "order": status.order})
                     continue
-                put = tables.status.op_put(status.id, newest)
+                put = tables.status.op_put(status.id, with_hold(self._cache, tables, allocation.value, newest))
                 guards += [
                     exists(tables.allocations.store_key(status.id)),
                     unchanged(put.key, stored.mod_revision if stored is not None else 0),

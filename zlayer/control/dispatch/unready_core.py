@@ -22,7 +22,7 @@ def is_running(view: AllocationView) -> bool:
         return False
     if allocation.desired != "running" or view.silent_since is not None:
         return False
-    return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
+    return status.attempt == allocation.attempt and status.phase == "running" and not (status.frozen or status.hold)
 
 
 def keeps_requests(view: AllocationView, service: Service) -> bool:

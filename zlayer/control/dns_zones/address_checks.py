@@ -69,7 +69,8 @@ class AddressChecks:
         started_at = self._clock.now()
         nodes = self._cache.snapshot(self._tables.nodes).values()
         addresses = choose_addresses({record.value.id: record.value.mesh_hosts for record in nodes})
-        await self._check(tuple(addresses))
+        outages = self._cache.snapshot(self._tables.outages)
+        await self._check({address: (node,) in outages for address, node in addresses.items()})
         drained = {record.value.id for record in nodes if record.value.is_drained}
         for address in self._resting & self._checks.keys():  # a planned reboot does not count against the address
             self._checks[address] = self._checks[address][-1:] * CHECKS
@@ -85,9 +86,12 @@ class AddressChecks:
             await self._tables.dns_reports.put(self._own, self._report)
         await self._clock.sleep(max(0.0, started_at + CHECK_EVERY_S - now))
 
-    async def _check(self, addresses: tuple[str, ...]) -> None:
+    async def _check(self, addresses: Mapping[str, bool]) -> None:
+        """`addresses`: whether each one's node is silent. Only such a node knows whether it can serve alone."""
         ports = self._config.http_port, self._config.https_port
-        answers = await asyncio.gather(*(is_serving(address, *ports) for address in addresses))
+        answers = await asyncio.gather(
+            *(is_serving(address, *ports, must_be_ready=is_silent) for address, is_silent in addresses.items())
+        )
         self._checks = {
             address: (*self._checks.get(address, ()), answer)[-CHECKS:]
             for address, answer in zip(addresses, answers, strict=True)
@@ -95,10 +99,11 @@ class AddressChecks:
         }
 
 
-async def is_serving(address: str, http_port: int, https_port: int) -> bool | None:
+async def is_serving(address: str, http_port: int, https_port: int, *, must_be_ready: bool = False) -> bool | None:
     """Return whether a node's proxy answers at this address. None: this machine has no route there."""
     host = f"[{address}]" if ":" in address else address
-    request = f"GET /.zlayer/health HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+    path = "/.zlayer/ready" if must_be_ready else "/.zlayer/health"
+    request = f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
     try:
         async with asyncio.timeout(CHECK_TIMEOUT_S):
             try:

@@ -94,7 +94,7 @@ class HostRecords:
 
     def _is_drained(self, node: str) -> bool:
         record = self._cache.find(self._tables.nodes, node).value
-        return record is not None and record.is_drained
+        return record is not None and (record.is_drained or bool(record.broken_disk))
 
     def _is_unready(self, node: str) -> bool:
         stats = self._cache.find(self._tables.stats, node).value

@@ -94,7 +94,7 @@ def _machine_problems(stats: NodeStats | None) -> list[str]:
     """Return the problems of the machine that the node's last report names."""
     if stats is None:
         return []
-    problems = [stats.full_disk] if stats.full_disk else []
+    problems = [text for text in (stats.failed_disk, stats.full_disk) if text]
     if abs(stats.clock_behind_s) >= WRONG_CLOCK_S:
         direction = "behind" if stats.clock_behind_s > 0 else "ahead"
         problems.append(

@@ -16,7 +16,7 @@ from zlayer.model.deployment import PerNodeScale, Service
 from zlayer.model.fencing_core import has_fence, is_fenced_on
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord
-from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord, describe_unreplicated
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volumes import volume_name
 from zlayer.model.workload import fingerprint
@@ -197,6 +197,7 @@ class _Failure:
             return _describe(service, f"may be down until the node returns: {why}", "zlayer status", may_lose=True)
         if is_home:
             outcome = self._judge_failover(service, standby)
+            outcome = msgspec.structs.replace(outcome, text=outcome.text + describe_unreplicated(standby.unreplicated))
             if outcome.down_s and any(
                 view.allocation.workload != fingerprint(service.spec) for view in service.replicas
             ):

@@ -1,4 +1,4 @@
-"""Records which nodes do not report or do not apply new routing, and removes the record when they do again."""
+"""Records which nodes do not report, do not apply new routing or have a broken disk, and when that ends."""
 
 import logging
 
@@ -7,6 +7,7 @@ import msgspec
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.nodes.broken_disks_core import judge_disk
 from zlayer.control.nodes.outages_core import TEXTS, RoutingLag, detect_outage, update_lag
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord, OutageRecord
@@ -74,9 +75,30 @@ class OutageController:
             times.append(wake_at)
             if outage != (before.value if before is not None else None):
                 await self._write_outage(node.value, before, outage, now)
+            if node.value.broken_disk or (reported is not None and reported.value.failed_disk):
+                await self._follow_disk(node)
         for key in outages.keys() - nodes.keys():  # the node was removed
             await tables.outages.delete(key)
         return min((at for at in times if at is not None), default=None)
+
+    async def _follow_disk(self, node: Record[NodeRecord]) -> None:
+        """Record whether the cluster avoids the node because of its disk."""
+        tables = self._tables
+        nodes, stats = self._cache.snapshot(tables.nodes), self._cache.snapshot(tables.stats)
+        reporting = ((nodes[key].value, one.value) for key, one in stats.items() if key in nodes)
+        why = judge_disk(node.value, self._cache.find(tables.stats, *node.key).value, reporting)
+        if why == node.value.broken_disk:
+            return
+        text = f"{why}; it gets no new work and no visitors" if why else "it gets work and visitors again"
+        event = Decision(
+            at=self._clock.now(),
+            kind="node-disk",
+            deployment="",
+            message=f"{node.value.name}: {text}",
+            level="warning" if why else "info",
+        )
+        write = tables.nodes.op_put(node.key, msgspec.structs.replace(node.value, broken_disk=why))
+        await self._cache.write(tables, (tables.nodes.compare(node),), (write, tables.op_put_decision(event)))
 
     def _newest_revision(self, _: object) -> int:
         """Return the last revision that changed the routing. Nodes report far more often than it changes."""

@@ -13,6 +13,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
 from zlayer.model.storage.former_data import MAY_BE_NEWER, REJOINED, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
 from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unkept, describe_unmounted
+from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
@@ -189,7 +190,9 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
     for standby in status.standbys:
         subject = f"standby of {standby.service}"
-        if standby.is_unchecked:
+        if standby.is_database_behind or standby.is_log_stuck:
+            yield _describe_broken_database(standby)
+        elif standby.is_unchecked:
             summary = f"the standby of {standby.service} cannot be checked"
             yield _of_service(standby.service)(
                 subject=subject, summary=summary, cause=standby.problem, command=standby.fix, since=standby.since
@@ -211,6 +214,19 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
         else:
             yield (Good if standby.state == "streaming" else Undecided)("backup", subject)
+
+
+def _describe_broken_database(standby: StandbyView) -> Problem:
+    make = partial(_of_service(standby.service), subject=f"standby of {standby.service}", severity="error")
+    if standby.is_database_behind:
+        summary = f"{standby.service} has old data, and gets no clients"
+        return make(summary=summary, cause=standby.problem, command=standby.fix, occurrence="behind")
+    return make(
+        summary=f"{standby.service} cannot write its log",
+        cause="a write to the disk of its volume has not finished for 30 s, so all commits wait",
+        command="on its node, read the kernel's log: dmesg",
+        occurrence="stuck",
+    )
 
 
 def find_failovers(status: ClusterStatus, now: float) -> Iterator[Finding]:

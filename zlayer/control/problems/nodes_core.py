@@ -51,11 +51,24 @@ def find_lost_nodes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
 
 
 def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the nodes whose disk runs out of bytes or inodes."""
+    """Yield the nodes whose disk fails, or runs out of bytes or inodes."""
     users: Mapping[str, Mapping[str, ServiceDetails]] | None = None
     for node in status.nodes:
         yield Good("disk", node.name)
         stats = status.stats.get(node.id)
+        if stats is not None and stats.failed_disk:
+            users = _services_by_node(status) if users is None else users
+            yield Problem(
+                kind="disk",
+                subject=node.name,
+                severity="error",
+                summary=f"the disk of {node.name} does not work",
+                cause=stats.failed_disk,
+                command=f"on {node.name}, read the kernel's log: dmesg; repair the disk, or switch the machine off",
+                occurrence="failed",
+                services=tuple(sorted(users.get(node.name, ()))),
+            )
+            continue
         machine = stats.machine if stats is not None else None
         percent = max(machine.disk_percent, machine.inode_percent) if machine is not None else 0
         full_disk = stats.full_disk if stats is not None else ""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from zlayer.control.nodes.node_reports import NodeReports
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import HOLD_TEXTS, AllocationView
 from zlayer.model.deployment import Stop
 from zlayer.model.diagnosis.advice_core import TOO_LARGE_FIX
 from zlayer.model.diagnosis.former_messages_core import read_message
@@ -177,6 +177,8 @@ def why_not_ready(view: AllocationView, stats: Sequence[NodeStats]) -> str:
         return (status.message or status.phase) + previous
     if allocation.desired == "frozen":
         return "frozen; to undo: zlayer thaw" if status.frozen else "finishes its requests, then it is frozen"
+    if status.hold:
+        return HOLD_TEXTS[status.hold]
     if not is_healthy(view):
         return (status.message or f"runs, but its health is {status.health}") + previous
     return "healthy, but the proxy does not route to it yet"

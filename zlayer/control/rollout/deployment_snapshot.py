@@ -30,6 +30,7 @@ class DeploymentSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     # The node of data in volumes that only images declare and that have no record yet
     unrecorded_volumes: Mapping[VolumeKey, NodeId]
     switching: frozenset[str] = frozenset()  # databases that leave a drained node only by a switchover
+    broken: frozenset[NodeId] = frozenset()  # nodes that replicas without data have to leave, because of their disks
     stats: NodeReports = NodeReports()
     base: int = 0  # the cache's revision, which new allocation ids contain
 
@@ -51,6 +52,7 @@ class DeploymentSnapshot(msgspec.Struct, frozen=True, kw_only=True):
             self.rollouts.get(name),
             self.views.get(name),
             self.drained,
+            self.broken,
             name in self.switching,
             self.stats.liveness,
         )
@@ -98,6 +100,7 @@ def _build_snapshots(
         addresses.setdefault(key[0], set()).add(key[1])
     volumes = cache.snapshot(tables.volumes)
     drained = frozenset(node.value.id for node in cache.snapshot(tables.nodes).values() if node.value.is_drained)
+    broken = frozenset(node.value.id for node in cache.snapshot(tables.nodes).values() if node.value.broken_disk)
     snapshots = {}
     for key, record in sorted(cache.snapshot(tables.deployments).items()):
         name = key[0]
@@ -111,6 +114,7 @@ def _build_snapshots(
             views=replicas,
             runs=runs.get(name, {}),
             drained=drained,
+            broken=broken,
             switching=frozenset(
                 service
                 for service, own in (replicas.items() if drained else ())

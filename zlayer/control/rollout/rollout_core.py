@@ -53,11 +53,13 @@ from zlayer.control.rollout.service_core import (
     is_available,
     is_stuck_on_full_disk,
     is_untried,
+    leaves_broken_disk,
     must_wait,
 )
 from zlayer.model.allocation import AllocationView
 from zlayer.model.records import RolloutRecord
 
+_BROKEN_DISK = "the disk of its node does not work"
 _DRAINED = "its node is drained"  # reason for which a replica stops
 
 
@@ -269,12 +271,16 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
 
 
 def _why_evicted(view: AllocationView, state: ServiceState) -> str:
+    if leaves_broken_disk(view, state):
+        return _BROKEN_DISK
     if is_stuck_on_full_disk(view, state):
         return "the disk of its node is full"
     return _DRAINED if view.allocation.node in state.drained else "the replica with its network is on another node"
 
 
 def _why_replaced(view: AllocationView, state: ServiceState) -> str:
+    if leaves_broken_disk(view, state):
+        return _BROKEN_DISK
     return _DRAINED if view.allocation.node in state.drained else f"replaced by revision {state.revision}"
 
 
@@ -302,7 +308,7 @@ def _stop_order(view: AllocationView, state: ServiceState) -> tuple[bool, ...]:
     """Sort key for old replicas: those that serve nobody stop first; equal ones in order of their numbers."""
     node = view.allocation.node
     is_elsewhere = state.yields_on not in (None, node)
-    return is_healthy(view), not is_untried(view, state), node not in state.drained, is_elsewhere
+    return is_healthy(view), not is_untried(view, state), node not in state.drained | state.broken, is_elsewhere
 
 
 def _is_unprepared(view: AllocationView) -> bool:

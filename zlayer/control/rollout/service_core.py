@@ -5,10 +5,10 @@ from collections.abc import Mapping
 import msgspec
 
 from zlayer.control.replicas.dependencies_core import OPEN, Gate
-from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone, is_healthy, is_ready
+from zlayer.control.replicas.readiness_core import available_at, gone_at, is_due, is_gone, is_healthy, is_ready
 from zlayer.control.rollout.startup_core import Others, has_image_volume
 from zlayer.model.allocation import AllocationStatus, AllocationView
-from zlayer.model.deployment import Service, Stop
+from zlayer.model.deployment import PerNodeScale, Service, Stop
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
@@ -33,6 +33,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     can_roll_back: bool = False  # an earlier good revision exists
     proven: frozenset[str] = frozenset()  # workloads of revisions that were rolled out completely
     drained: frozenset[NodeId] = frozenset()  # nodes that replicas have to leave
+    broken: frozenset[NodeId] = frozenset()  # the same for replicas without data, because of the nodes' disks
     # The node of each replica of the service whose network this one uses, by number
     homes: Mapping[int, NodeId] = {}
     # Start of this control process: deadlines count from here, since before it no replica could get ready
@@ -74,7 +75,8 @@ class Groups:
         unplaced = sum(_is_unplaceable(view, state) for view in views)
         for view in views:
             if view.allocation.desired == "stopped":
-                (self.gone if is_gone(view, state.stats, now, state.stop) else self.stopping).append(view)
+                is_over = is_gone(view, state.stats, now, state.stop) or _is_left_on_broken_disk(view, state, now)
+                (self.gone if is_over else self.stopping).append(view)
             elif view.is_lost:
                 self.lost.append(view)
             elif view.allocation.draining_since is not None:
@@ -87,6 +89,8 @@ class Groups:
                 else:  # for each successor that fits on no node, one replica stops without a replacement
                     self.evicted.append(view)
                     unplaced = max(0, unplaced - 1)
+            elif leaves_broken_disk(view, state):
+                (self.old if is_healthy(view) else self.evicted).append(view)
             elif state.spec is not None and view.allocation.workload == state.workload:
                 self.current.append(view)
             elif view.allocation.desired == "prepared":
@@ -105,6 +109,24 @@ def _can_move(view: AllocationView, state: ServiceState) -> bool:
     """Return whether a replica on a drained node serves until its successor on another node does. An unhealthy one need
     not stay, and data on the node cannot move."""
     return state.spec is not None and not state.has_own_data and is_healthy(view)
+
+
+def leaves_broken_disk(view: AllocationView, state: ServiceState) -> bool:
+    """Return whether a replica is on a node with a broken disk, and has no data or other tie there."""
+    spec = state.spec
+    if view.allocation.node not in state.broken or spec is None or isinstance(spec.scale, PerNodeScale):
+        return False
+    has_volume = any(volume.name for volume in spec.volumes) or spec.writes_to_host
+    return not (has_volume or state.has_own_data or view.allocation.inherits_data or spec.network.share)
+
+
+def _is_left_on_broken_disk(view: AllocationView, state: ServiceState, now: float) -> bool:
+    """Return whether nobody waits any longer for the stop of a replica: a node with a hung disk cannot stop it. A
+    replica that must not run beside its successor is still awaited."""
+    spec = state.spec
+    if spec is None or spec.placement.singleton or spec.update.strategy == "recreate":
+        return False
+    return leaves_broken_disk(view, state) and is_due(gone_at(view, state.stop), now, state.stop.grace_s)
 
 
 def _is_apart_from_network(view: AllocationView, state: ServiceState) -> bool:

@@ -42,6 +42,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         proven=_proven_workloads(snapshot, name),
         watched_since=watched_since,
         drained=frozenset() if name in snapshot.switching else snapshot.drained,
+        broken=snapshot.broken,
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
         has_stopping_dependents=_has_stopping_dependents(snapshot, name),
         site=revision.value.sites.get(name) if revision is not None else None,

@@ -351,6 +351,8 @@ def _why_excluded(node: NodeCapacity, placement: Placement, *, is_only_choice: b
         return f"is cordoned; to undo: zlayer node undrain {node.record.name}"
     if not node.is_alive:
         return "does not report: its lease has expired"
+    if node.record.broken_disk:
+        return f"accepts no replicas: {node.record.broken_disk}"
     if node.blocked_reason:
         return f"accepts no replicas: {node.blocked_reason}"
     if node.full_disk and not is_only_choice:

@@ -9,7 +9,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from zlayer.base.aio import supervise
-from zlayer.base.clock import Clock, WallClock
+from zlayer.base.clock import Clock, WallClock, round_to_second
 from zlayer.config import Config
 from zlayer.control import Admission, run_controllers
 from zlayer.control.dns_zones import HostRecords
@@ -26,18 +26,40 @@ from zlayer.observability.notifications import NoticeLoop
 from zlayer.security.access import IssuerKeyFetcher
 from zlayer.store import Election, SqliteStore, Store, Tables, WatchCache
 
+DISK_CHECK_S = 3.0
+
 Turns: TypeAlias = Mapping[str, Callable[[], Awaitable[None]]]
 
 
 async def lead(server: Server) -> None:
     """One turn of a loop: wait until no other server leads, then run the deciding loops until another one does."""
 
-    async def work(store: Store) -> None:
-        await run_deciding_loops(
-            store, server.cache, server.node.clock, server.node.config, _other_loops(server, store)
-        )
+    node = server.node
 
-    await server.leader.hold(work)
+    async def work(store: Store) -> None:
+        loops = run_deciding_loops(store, server.cache, node.clock, node.config, _other_loops(server, store))
+        async with asyncio.TaskGroup() as group:
+            deciding = group.create_task(loops, name="deciding loops")
+            while not _should_yield(server):
+                await node.clock.sleep(round_to_second(DISK_CHECK_S))
+            deciding.cancel()
+
+    if _should_yield(server):
+        await node.clock.sleep(DISK_CHECK_S)
+    else:
+        await server.leader.hold(work)
+
+
+def _should_yield(server: Server) -> bool:
+    """Return whether this server's disk has failed, and another server that reports has a working one."""
+    if not server.node.agent.disk.problem or server.cache.is_stale:
+        return False
+    cache, tables = server.cache, server.tables
+    nodes, own = cache.snapshot(tables.nodes), server.node.record.id
+    return any(
+        key != (own,) and key in nodes and nodes[key].value.role == "server" and not stats.value.is_disk_suspect
+        for key, stats in cache.snapshot(tables.stats).items()
+    )
 
 
 class LeaderOnlyCollector(Collector):

@@ -56,6 +56,13 @@ class NodeMesh:
         """Return the other nodes that do not answer in the mesh."""
         return self._mesh.unreached
 
+    async def reaches_any(self) -> bool:
+        """Return whether any other node answers in the mesh now."""
+        try:
+            return any(await self._mesh.ping(self._peers))
+        except OSError:  # the link or its routes are missing
+            return False
+
     def note(self, orders: NodeOrders) -> None:
         """Read the mesh's peers and the servers from new orders."""
         self._awaited = tuple(peer for peer in orders.peers if peer.node not in orders.silent)

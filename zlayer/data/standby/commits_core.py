@@ -15,16 +15,25 @@ from zlayer.model.storage.replication_slots import OWN_NAMES, STANDBY_SENDER, SY
 from zlayer.model.storage.standbys import StandbyRecord
 
 STALLED_S = 5.0  # commits wait so long for a standby that is absent, or flushes nothing
+STUCK_S = 30.0  # a database that finishes no write to its log for so long has lost its disk
 CAUGHT_UP_BYTES = 16 << 20  # commits start to wait only for a standby that lacks less
 CHANGED_BY_USER = f"{SYNCHRONOUS_NAMES} was changed in the database"
 
 _IN_FILES = f"""coalesce((select setting from pg_file_settings where name = '{SYNCHRONOUS_NAMES}'
     order by seqno desc limit 1), '')"""  # noqa: S608 - constants
+# After a crash, pg_last_wal_replay_lsn keeps the end of the log that the server has found. After a shutdown, the log
+# ended with the checkpoint of pg_control, whose record has at most 160 bytes.
 READ_COMMAND = psql_command(f"""\
 select json_build_object('names', setting, 'saved_names', {_IN_FILES}, 'is_fixed', source = 'command line',
     'level', current_setting('synchronous_commit'), 'position', pg_current_wal_flush_lsn() - '0/0',
     'flushed', (select flush_lsn - '0/0' from {STANDBY_SENDER} and state = 'streaming'),
-    'is_awaited', exists (select from {STANDBY_SENDER} and sync_state = 'sync'))
+    'is_awaited', exists (select from {STANDBY_SENDER} and sync_state = 'sync'),
+    'system_id', (select system_identifier::text from pg_control_system()),
+    'timeline', ('x' || left(pg_walfile_name(pg_current_wal_flush_lsn()), 8))::bit(32)::int,
+    'started_at', coalesce(pg_last_wal_replay_lsn() - '0/0', (select checkpoint_lsn - '0/0' + 160
+        from pg_control_checkpoint() where checkpoint_time < date_trunc('second', pg_postmaster_start_time()))),
+    'is_flushing', exists (select from pg_stat_activity
+        where wait_event_type = 'IO' and wait_event ~* '^wal(init)?(write|sync)$'))
 from pg_settings where name = '{SYNCHRONOUS_NAMES}';
 """)  # noqa: S608 - constants
 # Changes the setting from $FROM_NAMES to $TO_NAMES. The lock ends with the session; its number is "zlayer" in ASCII.
@@ -61,6 +70,10 @@ class Commits(msgspec.Struct, frozen=True, kw_only=True):
     position: int = 0
     flushed: int | None = None  # by the standby; None: it does not stream
     is_awaited: bool = False
+    system_id: str = ""
+    timeline: int = 0
+    started_at: int | None = None  # the position at which the server has started; None: no longer known
+    is_flushing: bool = False  # a process waits for the disk with the log
 
     @property
     def own_names(self) -> str:
@@ -88,6 +101,13 @@ def follow_stall(before: Stall | None, commits: Commits, now: float) -> Stall | 
     return Stall(commits.flushed, now) if has_advanced else before
 
 
+def follow_flush(before: Stall | None, commits: Commits, now: float) -> Stall | None:
+    """Return since when the primary has waited for its own disk without progress; None: it does not wait."""
+    if not commits.is_flushing:
+        return None
+    return before if before is not None and before.flushed == commits.position else Stall(commits.position, now)
+
+
 def next_step(
     record: StandbyRecord, commits: Commits, *, obstacle: str, stalled_s: float, barrier: int | None, earlier: int = 0
 ) -> tuple[Step, str]:
@@ -97,6 +117,8 @@ def next_step(
     `earlier`: the primary's position at the check before. On a slow link, even a few bytes would delay commits.
     """
     obstacle = obstacle or _find_obstacle(commits, stalled_s)
+    if record.mark is not None and commits.flushed is not None and commits.flushed < record.mark.flushed:
+        obstacle = obstacle or "the standby has returned with old data"
     if not record.period:
         if commits.own_names:
             return "end", obstacle

@@ -8,11 +8,14 @@ from zlayer.data.standby.commits_core import (
     BARRIER_COMMAND,
     CHANGE_COMMAND,
     READ_COMMAND,
+    STUCK_S,
     Commits,
+    follow_flush,
     follow_stall,
     names_of,
     next_step,
 )
+from zlayer.data.standby.standby_positions import Positions
 from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.errors import UnreachableError, ZlayerError
 from zlayer.model.allocation import AllocationStatus
@@ -26,7 +29,7 @@ BARRIER_S = 240.0
 STRAY_S = 60.0  # the same for an asynchronous standby: a restored state may not know that commits wait
 
 
-class CommitsStep(StandbyRecords):
+class CommitsStep(Positions):
     """One check of whether commits wait."""
 
     async def run(self) -> float:
@@ -42,6 +45,11 @@ class CommitsStep(StandbyRecords):
         if primary is None:
             memory.unanswered_since = None
         commits = await self._read(primary) if primary is not None else None
+        if not await self._may_serve(home, primary, commits):  # the standby cannot connect, which is no stall
+            memory.stall = None
+            return CHECK_S if self._record.is_behind else CHANGING_S
+        if await self._is_flush_late(commits if primary is not None else Commits()):
+            pause_s = CHECK_S
         if primary is None or commits is None:
             memory.stall = None
             return pause_s
@@ -74,6 +82,14 @@ class CommitsStep(StandbyRecords):
                 await self._change(why_one_copy=why if self._wants_synchronous else "", waiting_volume=waiting_volume)
                 return pause_s
         return CHANGING_S
+
+    async def _is_flush_late(self, commits: Commits | None) -> bool:
+        """Record whether the primary's log is stuck. Return whether it may be. Without an answer, nothing changes."""
+        memory, now = self._memory, self._now()
+        if commits is not None:
+            stall = memory.flush_stall = follow_flush(memory.flush_stall, commits, now)
+            await self._change(is_log_stuck=stall is not None and now >= stall.since + STUCK_S)
+        return memory.flush_stall is not None
 
     async def _read(self, primary: AllocationStatus) -> Commits | None:
         memory = self._memory
@@ -111,6 +127,8 @@ class CommitsStep(StandbyRecords):
         own, node = self._find_deployed(), self._cache.find(self._tables.nodes, record.node or "").value
         if copy is None or copy.status is None or copy.status.phase != "running" or own is None or node is None:
             return "the standby does not run"
+        if node.broken_disk:
+            return f"the disk of {node.name} does not work"
         is_stopping = node.is_drained or copy.allocation.is_leaving or copy.allocation.workload != fingerprint(own)
         return "the standby is being stopped" if is_stopping else ""
 

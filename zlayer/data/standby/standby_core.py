@@ -34,11 +34,12 @@ from zlayer.model.deployment import (
     Update,
 )
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN, POSTGRES_TOOLS
-from zlayer.model.storage.replication_slots import LIMIT_SLOTS, RELEASE_LIMIT, find_obstacle
+from zlayer.model.storage.replication_slots import LIMIT_SLOTS, OWN_SLOTS, RELEASE_LIMIT, find_obstacle
 
 PASSWORD = "PGPASSWORD"  # noqa: S105 - the variable
 MAX_NAME = 63
 SCRAM_ROUNDS = 4096
+MAX_UNREPLICATED = 10  # names in a message
 COPY_S = 7 * 86400.0  # time for copying the database
 
 _ADMIN = f"""\
@@ -63,9 +64,15 @@ set log_min_duration_statement = -1;
 set log_min_error_statement = panic;
 select 'create role zlayer_standby' where not exists (select from pg_roles where rolname = 'zlayer_standby') \\gexec
 alter role zlayer_standby with login replication nosuperuser nocreatedb nocreaterole password :'hash';
--- An earlier standby may still be connected
-select count(pg_terminate_backend(pid)) from pg_stat_replication where usename = 'zlayer_standby' \\gset
 end
+# An earlier standby may still be connected. A sender that waits for a lost machine needs more than one signal.
+tries=0
+while [ "$(ask -c "select count(pg_terminate_backend(pid)) from pg_stat_replication
+    where usename = 'zlayer_standby'")" != 0 ]; do
+    tries=$((tries + 1))
+    [ $tries -lt 30 ] || { echo 'the sender for an earlier standby does not end' >&2; exit 1; }
+    sleep 1
+done
 rules=$(ask -c 'show hba_file')
 grep -q zlayer_standby "$rules" || printf '\\nhost replication zlayer_standby all scram-sha-256\\n' >>"$rules"
 limit_slot >/dev/null
@@ -90,7 +97,10 @@ umask 077
 mkdir -p "$folder"
 rm -rf "$folder"/* "$folder"/.[!.]*
 psql --no-psqlrc -qw "$primary replication=true" -c 'DROP_REPLICATION_SLOT zlayer_standby' >/dev/null 2>&1 || true
-pg_basebackup -w -d "$primary" -D "$folder" -R -X stream -C -S zlayer_standby -c fast
+if ! said=$(pg_basebackup -w -d "$primary" -D "$folder" -R -X stream -C -S zlayer_standby -c fast 2>&1); then
+    printf '%s\\n' "$said" | grep -v 'data directory "' >&2  # its last line only says that it cleans up
+    exit 1
+fi
 settings=$folder/postgresql.auto.conf
 for_standby "$settings" >"$settings.new"  # without the password, which is in the environment
 printf "primary_conninfo = '%s'\\nprimary_slot_name = 'zlayer_standby'\\n" "$primary" >>"$settings.new"
@@ -126,6 +136,18 @@ code=0
 (unset PGSERVICE PGSSLMODE PGHOSTADDR; pg_isready -q -h "$PRIMARY_HOST" -p "$PRIMARY_PORT" -t 3) || code=$?
 ask -F ' ' -c "select ($code <> 2)::int, {_RECEIVED}"
 """
+_UNREPLICATED = f"""\
+ask -c "select 'replication slot ' || slot_name from pg_replication_slots where not (temporary or {OWN_SLOTS})"
+ask -c 'select datname from pg_database where datallowconn' | while IFS= read -r name; do
+    PGDATABASE=$name psql --no-psqlrc -qAt 2>/dev/null <<'end' || true
+set statement_timeout = '2s';
+select format('select %L where exists (select from %s)',
+    'unlogged table ' || current_database() || '/' || oid::regclass, oid::regclass)
+from pg_class where case when relpersistence = 'u' and relkind = 'r' then pg_relation_size(oid) > 0 end
+order by relname limit {MAX_UNREPLICATED + 1} \\gexec
+end
+done
+"""  # noqa: S608 - constants
 _FORGET = f"""\
 ask <<'end'
 set synchronous_commit = local;
@@ -261,6 +283,17 @@ def read_part_command() -> tuple[str, ...]:
 def write_parts_command() -> tuple[str, ...]:
     """Return the command that gives the standby the archive in PART0, PART1 and so on, whose files have DIGEST."""
     return ("sh", "-c", _ON_STANDBY + _IN_FOLDER + WRITE_PARTS)
+
+
+def unreplicated_command() -> tuple[str, ...]:
+    """Return the command that lists what a standby lacks in any case, for `read_unreplicated`."""
+    return ("sh", "-c", _ADMIN + _UNREPLICATED)
+
+
+def read_unreplicated(output: str) -> tuple[str, ...]:
+    """Return the user's replication slots, and the unlogged tables with rows."""
+    names = [line for line in output.splitlines() if line.startswith(("replication slot ", "unlogged table "))]
+    return (*names[:MAX_UNREPLICATED], "and more") if len(names) > MAX_UNREPLICATED else tuple(names)
 
 
 def forget_command() -> tuple[str, ...]:

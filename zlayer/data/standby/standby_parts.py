@@ -14,7 +14,7 @@ from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
 from zlayer.model.storage.former_data import STRAY_STANDBY, FormerRecord, former_id
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume, volume_name
-from zlayer.store import Tables, WatchCache
+from zlayer.store import Tables, WatchCache, replica_views, unchanged, with_hold
 
 RETRY_S = 2.0  # pause after a failed removal
 
@@ -31,6 +31,18 @@ class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
     volumes: Volumes
     nodes: Nodes
     limits: NodeLimits
+
+
+async def update_holds(parts: StandbyParts, key: tuple[str, str]) -> None:
+    """Give the replicas of a service the `hold` that follows from its records now. A node's report does the same."""
+    cache, statuses = parts.cache, parts.tables.status
+    for view in replica_views(cache, parts.tables).get(key, ()):
+        if (
+            view.status is not None
+            and (held := with_hold(cache, parts.tables, view.allocation, view.status)) != view.status
+        ):
+            put = statuses.op_put(held.id, held)
+            await cache.write(parts.tables, (unchanged(put.key, view.status_revision),), (put,))
 
 
 async def remove_copy(
@@ -94,9 +106,9 @@ async def _put_aside(
         node=copy.node,
         id=former_id(copy.at),
         at=parts.clock.now(),
-        why=STRAY_STANDBY if record.survivor else "the end of its standby",
-        contained_in=None if record.is_only_copy or record.survivor else record.replaced_at,
-        is_only_copy=bool(record.survivor),
+        why=STRAY_STANDBY if record.may_have_more else "the end of its standby",
+        contained_in=None if record.is_only_copy or record.may_have_more else record.replaced_at,
+        is_only_copy=record.may_have_more,
     )
     is_silent = (copy.node,) not in parts.cache.snapshot(parts.tables.stats)
     if is_image_volume(key):  # the database is in the named volume

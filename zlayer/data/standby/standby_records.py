@@ -8,9 +8,10 @@ import msgspec
 from zlayer.base.aio import Wakeup, cancel_and_wait
 from zlayer.data.node_calls import run_command
 from zlayer.data.standby.commits_core import Stall
+from zlayer.data.standby.standby_core import read_unreplicated, unreplicated_command
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.volumes.former_copies import find_way_back, read_original
-from zlayer.errors import ConflictError, UnreachableError
+from zlayer.errors import ConflictError, UnreachableError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.fencing_core import has_fence
@@ -48,6 +49,9 @@ class Observations(msgspec.Struct, kw_only=True):
     replay_stall: Stall | None = None
     follow_at: dict[int, int] = {}  # by revision: a position of the primary after its start with that revision
     promoted_at: float | None = None
+    held_since: float | None = None  # the database waits for its standby's position
+    flush_stall: Stall | None = None  # of the primary's own log
+    surveyed_at: float | None = None  # when `StandbyRecord.unreplicated` was last read
 
 
 class StandbyRecords:
@@ -116,7 +120,8 @@ class StandbyRecords:
         return [
             node
             for node in (record.value for record in self._cache.snapshot(self._tables.nodes).values())
-            if node.id != home and (node.id,) in stats and not stats[node.id,].value.full_disk
+            if node.id != home and (node.id,) in stats
+            if not (stats[node.id,].value.full_disk or stats[node.id,].value.is_disk_suspect)
             if not (
                 node.is_drained or node.is_cordoned or node.service or describe_mismatch(node, self._spec.placement)
             )
@@ -183,6 +188,14 @@ class StandbyRecords:
             if status is not None and status.is_ready and status.node == home and view.silent_since is None:
                 return status
         return None
+
+    async def _list_unreplicated(self, primary: AllocationStatus) -> tuple[str, ...]:
+        """Return what a takeover would lose; what was last known if the database does not answer."""
+        self._memory.surveyed_at = self._now()
+        try:
+            return read_unreplicated(await self._run(primary, unreplicated_command()))
+        except (ZlayerError, TimeoutError):
+            return self._record.unreplicated
 
     def _find_running_copy(self) -> AllocationView | None:
         """Return the standby's replica if it runs, and its node reports."""

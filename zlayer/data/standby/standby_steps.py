@@ -17,7 +17,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import TAKEOVER, VolumeRecord
-from zlayer.store import LEADER, Record, allocation_spec, find_operation, revision_key
+from zlayer.store import LEADER, Record, allocation_spec, find_operation, replica_views, revision_key
 
 CHECK_S = 10.0  # pause between two checks of a standby
 BUSY_S = 2.0  # the same while it is built, or its primary fails
@@ -44,6 +44,8 @@ class StandbyStep(Takeover):
         record = self._cache.find(self._tables.standbys, *self._key).value or self._record
         if record.state in TAKING_OVER:
             return TAKEOVER_S if record == self._initial.value else 0.0
+        if facts.is_disk_suspect:  # the node's next report may start a takeover
+            return PROBE_S
         is_new = record.state != "streaming" and self._now() < record.since + 3 * CHECK_S
         return BUSY_S if is_new or facts.faulty_s else CHECK_S
 
@@ -92,7 +94,10 @@ class StandbyStep(Takeover):
     async def _collect(self, home: VolumeRecord, node: NodeId) -> Facts:
         record, memory = self._record, self._memory
         is_home_empty = is_copy_empty = False
-        if record.has_data and record.build:
+        stats = self._cache.find(self._tables.stats, node).value
+        is_disk_suspect = stats is not None and stats.is_disk_suspect
+        # A disk that hangs would delay this step, and one with errors may look empty
+        if record.has_data and record.build and not is_disk_suspect:
             is_home_empty = not self._find_ready(node) and await self._is_empty(self._volume)
             is_copy_empty = self._find_running_copy() is None and await self._is_empty(self._copy_volume)
         now, fault = self._now(), self._find_machine_fault(node) if record.is_synchronous else ""
@@ -123,6 +128,9 @@ class StandbyStep(Takeover):
             received=memory.received,
             quiet_s=memory.probed_at - memory.received_since if is_probed else 0.0,
             machine_fault=fault,
+            is_disk_suspect=is_disk_suspect,
+            disk_fault=self._find_disk_fault(node),
+            is_running=self._is_running(node),
             faulty_s=now - (memory.faulty_since or now),
         )
 
@@ -147,6 +155,24 @@ class StandbyStep(Takeover):
         specs = (allocation_spec(self._cache, self._tables, view.allocation) for view in self._list_replicas(node))
         is_overdue = self._now() >= outage.since + find_deadlines(self._parts.limits).elsewhere_s
         return outage, has_stopped(lost, next(filter(None, specs), self._spec), outage, is_overdue=is_overdue)
+
+    def _is_running(self, node: NodeId) -> bool:
+        statuses = (view.status for view in replica_views(self._cache, self._tables).get(self._key, ()))
+        return self._reports(node) and any(one and one.node == node and one.phase != "stopped" for one in statuses)
+
+    def _find_disk_fault(self, node: NodeId) -> str:
+        """Return why the database cannot write its log; empty: it can, or the standby's node would do no better. A
+        drain does not wait until a late write counts as a failure."""
+        stats, own = self._cache.find(self._tables.stats, node).value, self._cache.find(self._tables.nodes, node).value
+        if stats is None or own is None or not (stats.is_disk_suspect or self._record.is_log_stuck):
+            return ""
+        if all(other.id != self._record.node for other in self._list_free_nodes(node)):
+            return ""
+        if stats.failed_disk:
+            return f"the disk of {own.name} does not work: {stats.failed_disk}"
+        if self._record.is_log_stuck:
+            return f"the database on {own.name} cannot write its log"
+        return f"{own.name} is drained, and its disk does not answer" if own.is_drained else ""
 
     def _find_machine_fault(self, node: NodeId) -> str:
         """Return why the node cannot run the database, if the other node could; empty: a deploy may be the cause."""

@@ -94,7 +94,9 @@ class Switchover(StandbyRecords):
         if own is None or not own.is_drained or copy is None or self._record.state != "streaming":
             return False
         other = self._cache.find(nodes, copy.allocation.node or "").value
-        return other is not None and not (other.is_drained or other.is_cordoned or self._find_operation())
+        return other is not None and not (
+            other.is_drained or other.is_cordoned or other.broken_disk or self._find_operation()
+        )
 
     async def _begin_switchover(self, home: Record[VolumeRecord], node: NodeId) -> None:
         primary = self._find_ready(node)
@@ -102,6 +104,8 @@ class Switchover(StandbyRecords):
             with contextlib.suppress(ZlayerError, TimeoutError):  # then its history ends up to `every` earlier
                 async with asyncio.timeout(COMMAND_S):
                     await self._nodes.ask(primary.node, HoldChanges(allocation=primary.id, most_s=0.0))
+        if primary and not await self._change(unreplicated=await self._list_unreplicated(primary)):
+            return
         text = f"the standby on {self._name_of(self._record.node)} takes over: {self._name_of(node)} is drained"
         if not self._can_switch_over(node):  # a node was drained or undrained meanwhile
             return

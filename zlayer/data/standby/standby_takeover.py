@@ -35,7 +35,7 @@ from zlayer.model.allocation import BY_THE_MACHINE
 from zlayer.model.fencing_core import find_deadlines
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.former_data import TAKEOVER_LEFT, FormerRecord, former_id
-from zlayer.model.storage.standbys import StandbyRecord
+from zlayer.model.storage.standbys import StandbyRecord, describe_unreplicated
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import TAKEN_OVER, TAKEOVER, VolumeRecord
 from zlayer.store import Operation, Record, absent, replica_views
@@ -57,7 +57,7 @@ class Takeover(Switchover):
             node,
             guards,
             self._event(f"the standby on {facts.other} takes over: {why}", "warning"),
-            is_silent=facts.outage is None or not facts.outage.is_confirmed,
+            is_silent=not (self._record.is_behind if facts.outage is None else facts.outage.is_confirmed),
             quiet_position=facts.received if relies_on_quiet else None,
         )
 
@@ -103,6 +103,7 @@ class Takeover(Switchover):
         await self._change(
             state="switching",
             transaction_at=float(transaction_at),
+            promoted_with=int(received),
             node=copy.allocation.node,
             quiet_position=None if quiet_position == int(received) else quiet_position,
         )
@@ -181,9 +182,13 @@ class Takeover(Switchover):
             if record.transaction_at
             else "it has received no transaction since its start; any that it missed are lost"
         )
-        is_complete = bool(record.switchover) or record.is_synchronous
+        # Without an heir, an operator has chosen the standby's data, and either side may have had more
+        is_chosen = record.mark is not None and (record.mark.is_behind and not record.mark.has_heir)
+        has_lost = record.mark is not None and record.promoted_with < record.mark.flushed
+        is_complete = bool(record.switchover) or (record.is_synchronous and not (is_chosen or has_lost))
         known = "it has all transactions" if is_complete else known
         text = f"the standby on {self._name_of(record.node)} has taken over from {self._name_of(lost)}: {known}"
+        text += describe_unreplicated(record.unreplicated)
         failover = (record.failover, record.failover_at) if record.switchover else (text, now)
         fresh = StandbyRecord(
             since=now, transaction_at=record.transaction_at, failover=failover[0], failover_at=failover[1]

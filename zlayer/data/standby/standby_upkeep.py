@@ -34,6 +34,7 @@ from zlayer.model.security.secrets import SecretRequest
 SILENT_S = 35.0  # without regular replies, the primary asks for one after 30 s
 REPLAY_S = 60.0  # a replay that stands for longer is a problem; queries on the standby may delay it by 30 s
 RECONNECT_S = 180.0  # a standby with a problem for so long, although the primary is healthy, is built again
+SURVEY_S = 300.0  # between two searches for what PostgreSQL does not replicate; they connect to each database
 REFUSALS = 6  # attempts to copy the database; they take about a minute
 MOVE_AFTER = 10  # times `NodeLimits.lost_s`: a standby whose node is silent for longer than a reboot is built elsewhere
 
@@ -88,6 +89,7 @@ class Upkeep(StandbyRecords):
             period="",
             is_only_copy=False,
             survivor="",
+            mark=self._record.mark and msgspec.structs.replace(self._record.mark, uncompared=None, flushed=0),
             restored_at=restored_at,
             replaced_at=replaced_at,
             problem="",
@@ -174,8 +176,11 @@ class Upkeep(StandbyRecords):
             await self.deploy(home)
         elif self._record.state == "building":
             problem = status.message if status and status.last_exit else copy.allocation.unplaced
-            if "FATAL" in problem and copy.allocation.failures > REFUSALS:  # a new build sets the login again
+            is_lasting = copy.allocation.failures > REFUSALS
+            if "FATAL" in problem and is_lasting:  # a new build sets the login again
                 await self._build_again("the database refuses its login")
+            elif "replication slot" in problem and is_lasting:  # it also frees the slot
+                await self._build_again("an earlier standby has kept its replication slot")
             else:
                 await self._change(node=node, problem=problem, fix=self._logs if problem and node else "")
         elif replication.is_lost:
@@ -207,7 +212,9 @@ class Upkeep(StandbyRecords):
         if replication.replied_at == self._record.replied_at != 0:
             # The primary calls a standby `streaming` until it has been silent for `wal_sender_timeout`
             return "it does not reply" if self._now() > self._record.current_at + SILENT_S else ""
+        is_survey_due = self._memory.surveyed_at is None or self._now() > self._memory.surveyed_at + SURVEY_S
         await self._change(
+            unreplicated=await self._list_unreplicated(primary) if is_survey_due else self._record.unreplicated,
             state="streaming",
             node=standby.node,
             current_at=self._now(),

@@ -15,7 +15,7 @@ from zlayer.data.node_calls import run_command
 from zlayer.data.standby.commits_core import RELOAD_COMMAND
 from zlayer.data.standby.standby_commits import BarrierStep, CommitsStep
 from zlayer.data.standby.standby_core import forget_command, standby_name
-from zlayer.data.standby.standby_parts import StandbyParts, remove_copy
+from zlayer.data.standby.standby_parts import StandbyParts, remove_copy, update_holds
 from zlayer.data.standby.standby_records import WATCH_S, Observations
 from zlayer.data.standby.standby_steps import CHECK_S, ProbeStep, StandbyStep
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
@@ -151,7 +151,11 @@ class Standbys:
         replicas = (*views.get(key, ()), *views.get(service_key(record.copy, key[1]), ()))
         return (
             [cache.change_number(one) for one in (tables.deployments, tables.nodes, tables.outages, tables.volumes)],
-            [(one.allocation.desired, one.status and (one.status.phase, one.status.is_ready)) for one in replicas],
+            [
+                (one.allocation.desired, one.status and (one.status.phase, one.status.health, one.status.is_ready))
+                for one in replicas
+            ],
+            (record.is_log_stuck, record.mark and (record.mark.is_behind, record.mark.has_heir)),
             (record.state, record.build, bool(record.waiting_volume) and self._create_step(key, StandbyStep) is None),
         )
 
@@ -231,6 +235,7 @@ class Standbys:
     async def _remove(self, key: Key, stored: Record[StandbyRecord]) -> None:
         """Remove the standby of a service that no longer has one."""
         try:
+            await update_holds(self._parts, key)
             if stored.value.state in TAKING_OVER:
                 return  # it continues when the deployment is deployed again
             if stored.value.waiting_volume:
@@ -281,6 +286,9 @@ class Standbys:
         return StandbyView(
             is_unchecked=record.state == "interrupted" and bool(running) and not any(one.is_ready for one in running),
             is_synchronous=record.is_synchronous,
+            is_database_behind=record.is_behind and service is not None and has_streaming_standby(service),
+            is_log_stuck=record.is_log_stuck,
+            unreplicated=record.unreplicated,
             why_one_copy=(record.why_one_copy or "the standby catches up") if has_one_copy else "",
             backlog_bytes=record.backlog_bytes if record.state == "streaming" else 0,
             failover=record.failover,

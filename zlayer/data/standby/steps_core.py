@@ -14,7 +14,7 @@ import msgspec
 from zlayer.config import NodeLimits
 from zlayer.model.fencing_core import Stopped, find_deadlines
 from zlayer.model.node import OutageRecord
-from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord, advise_on_old_data
 
 MAX_BEHIND_S = 60.0  # a standby that received nothing for so long before the node was lost takes over only by command
 UNREACHED_S = 3.0  # a synchronous standby takes over only from a primary that has not answered it for so long
@@ -71,12 +71,17 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     quiet_s: float = 0.0  # for so long, the standby has received nothing
     machine_fault: str = ""  # why the node cannot run a definition that the standby runs
     faulty_s: float = 0.0
+    is_disk_suspect: bool = False  # the last test write of the database's node has failed or is late
+    disk_fault: str = ""  # why the database cannot write its log, if the standby's node is healthy
+    is_running: bool = False  # the database's replica has not stopped, and its node reports
 
 
 def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
     """Return what the leader does next."""
     if record.state in TAKING_OVER:
-        return Step(_continue_takeover(record, facts))
+        return _continue_takeover(record, facts)
+    if record.is_behind and facts.outage is None and not facts.is_outdated:
+        return _with_old_data(record, facts)
     # The standby's login would be given to data that is being replaced
     if facts.operation and not (facts.is_moving or record.copy):
         return Step("wait", facts.operation, "zlayer volume ls")
@@ -87,15 +92,41 @@ def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
     if not record.has_data:
         return Step("watch")
     step = _without_folder(record, facts) or _without_primary(record, facts, limits)
+    if step is None and facts.is_disk_suspect:  # a command in the database would hang, and delay a takeover
+        return Step("wait", f"the disk of {facts.home} does not answer", f"zlayer node describe {facts.home}")
     return step or Step("switch over" if facts.can_switch_over else "watch")
 
 
-def _continue_takeover(record: StandbyRecord, facts: Facts) -> Action:
+def _continue_takeover(record: StandbyRecord, facts: Facts) -> Step:
     if not facts.is_locked:
-        return "lock again"
+        return Step("lock again")
     if record.state == "switching":
-        return "switch"
-    return "await shutdown" if record.switchover == "stopping" else "promote"
+        return Step("switch")
+    if record.switchover == "stopping":  # a database cannot shut down without its disk
+        return _without_disk(record, facts) or Step("await shutdown")
+    if record.is_behind and facts.is_running:
+        return Step("wait", "the database with the old data stops")
+    return Step("promote")
+
+
+def _with_old_data(record: StandbyRecord, facts: Facts) -> Step:
+    """Return the step for a database that lacks commits. Nothing builds the standby again, which may have them."""
+    if record.mark is not None and record.mark.has_heir:
+        return _find_delay(facts) or Step("take over", f"{facts.home} has returned with old data")
+    if not (record.build and record.has_data) or facts.copy == "removed":
+        fix = "restore a backup; or, to accept the old data, deploy once without `standby`"
+        return Step("wait", f"{facts.home} has returned with old data, and no standby has the newer", fix)
+    if facts.copy != "running":
+        why = f"{facts.home} has returned with old data, and the standby on {facts.other} does not run"
+        return Step("wait", why, f"start {facts.other}; or, to accept the old data, deploy once without `standby`")
+    why = f"{facts.home} has returned with old data, and the standby on {facts.other} may lack commits, too"
+    return Step("wait", why, advise_on_old_data(facts.home))
+
+
+def _without_disk(record: StandbyRecord, facts: Facts) -> Step | None:
+    """Return the takeover from a database that can acknowledge no commit, and after it never will."""
+    can_take_over = record.is_synchronous and facts.copy == "running" and not facts.is_scaled_to_zero
+    return Step("take over", facts.disk_fault) if facts.disk_fault and can_take_over else None
 
 
 def _without_folder(record: StandbyRecord, facts: Facts) -> Step | None:
@@ -117,6 +148,8 @@ def _without_primary(record: StandbyRecord, facts: Facts, limits: NodeLimits) ->
         return _find_delay(facts) or doubt or Step("take over", f"{facts.home} is lost")
     if not record.is_synchronous or _find_delay(facts):
         return None
+    if step := _without_disk(record, facts):
+        return step
     if facts.machine_fault and facts.faulty_s >= limits.lost_s:
         return Step("take over", f"{facts.home} cannot run the database: {facts.machine_fault}")
     # The node reports through another server. Its commits wait, and only a leader that reaches it can end that.
@@ -151,10 +184,14 @@ def advise_start(home: str, other: str) -> str:
 def _find_doubt(record: StandbyRecord, facts: Facts, outage: OutageRecord, limits: NodeLimits) -> Step | None:
     """Return why the standby does not take over from a silent node without a command."""
     silent = f"{facts.home} does not report"
+    accepting = f"start the node again, or give up what is missing: zlayer node lost {facts.home}"
+    if record.mark is not None and record.is_behind and not record.mark.has_heir:
+        return Step("wait", f"{silent}, and had returned with old data; the standby may lack commits, too", accepting)
+    if record.is_synchronous and record.mark is not None and 0 <= facts.received < record.mark.flushed:
+        return Step("wait", f"{silent}, and the standby lacks commits that it once had", accepting)
     if record.is_synchronous:
         is_lost = facts.unreached_s >= UNREACHED_S
         return None if is_lost else Step("wait", f"{silent}; the standby takes over if the database does not answer")
-    accepting = f"start the node again, or give up what is missing: zlayer node lost {facts.home}"
     if facts.must_lose_nothing:
         return Step("wait", f"{silent}, and the standby may lack acknowledged commits", accepting)
     if facts.stopped == "never":

@@ -4,6 +4,9 @@ from typing import Literal
 
 import msgspec
 
+from zlayer.model.allocation import AllocationStatus, Hold
+from zlayer.model.deployment import Service
+from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.ids import NodeId
 
 # waiting: there is none yet. building: it copies the database. streaming: it receives all changes. interrupted: it has
@@ -11,6 +14,23 @@ from zlayer.model.ids import NodeId
 # copied: a regular copy of the volumes, which does not take over automatically
 StandbyState = Literal["waiting", "building", "streaming", "interrupted", "promoting", "switching", "copied"]
 TAKING_OVER: frozenset[StandbyState] = frozenset({"promoting", "switching"})
+
+
+class LogMark(msgspec.Struct, frozen=True, kw_only=True):
+    """The furthest point of a database's write-ahead log that a leader has seen. Positions are bytes of that log."""
+
+    # The data that the mark is of: whatever replaces it on purpose changes one of these
+    system_id: str
+    replaced_at: float
+    restored_at: float
+    timeline: int = 0
+    position: int = 0
+    flushed: int = 0  # by the standby, while it was synchronous
+    at: float = 0.0  # when the positions last changed
+    boot: str = ""  # `AllocationStatus.boot` of the database that may serve
+    uncompared: int | None = None  # the log's end at a boot after which the standby has not answered yet
+    is_behind: bool = False  # the database lacks commits; that lasts until its data is replaced
+    has_heir: bool = False  # the standby has them all, and the database has none of its own
 
 
 class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +54,7 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     # of a takeover from a drained node: the primary shuts down; the standby has its last change. Empty: it was lost
     switchover: Literal["", "stopping", "complete"] = ""
     transaction_at: float = 0.0  # time of the last transaction that the standby had when it was promoted
+    promoted_with: int = 0  # its position then
     system_id: str = ""  # PostgreSQL's identifier of the database that the standby has
     is_only_copy: bool = False  # the service has another database now, and no restore explains that
     restored_at: float = 0.0  # of the service's last restore before the standby was built
@@ -54,6 +75,19 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     quiet_position: int | None = None
     failover: str = ""  # describes the last takeover that was not planned
     failover_at: float = 0.0
+    mark: LogMark | None = None  # see data/standby/positions_core.py
+    is_log_stuck: bool = False  # the database has not finished a write to its log for 30 s
+    unreplicated: tuple[str, ...] = ()  # what a takeover loses in any case, such as "unlogged table shop/carts"
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the database lacks commits that it once had."""
+        return self.mark is not None and self.mark.is_behind
+
+    @property
+    def may_have_more(self) -> bool:
+        """Whether the standby may have commits that the database lacks."""
+        return bool(self.survivor) or self.is_behind or (self.mark is not None and self.mark.uncompared is not None)
 
     @property
     def is_heir(self) -> bool:
@@ -64,6 +98,28 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     def has_data(self) -> bool:
         """Whether the standby has a complete copy of the database."""
         return self.state in ("streaming", "interrupted")
+
+
+def find_hold(record: StandbyRecord | None, service: Service | None, status: AllocationStatus) -> Hold:
+    """Return why a replica of a database gets no connections. `service`: as it is deployed now."""
+    if record is None or record.mark is None or service is None or not has_streaming_standby(service):
+        return ""
+    if status.phase != "running":
+        return ""
+    return "behind" if record.mark.is_behind else "uncompared" if status.boot != record.mark.boot else ""
+
+
+def advise_on_old_data(home: str) -> str:
+    """Return the two commands that end a conflict between the data of a database and that of its standby."""
+    return (
+        f"to use the standby's data, switch {home} off: zlayer node lost {home}; to use the database's, "
+        "deploy once without `standby`. The other data is kept as a former copy"
+    )
+
+
+def describe_unreplicated(names: tuple[str, ...]) -> str:
+    """Return the end of a sentence about a takeover; empty: it loses nothing of that kind."""
+    return f"; PostgreSQL does not replicate, so a takeover loses: {', '.join(names)}" if names else ""
 
 
 class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,3 +143,6 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     failover_at: float = 0.0  # Unix seconds
     # It counts as interrupted only because the database, which reports its progress, runs but is not ready
     is_unchecked: bool = False
+    is_database_behind: bool = False  # the database lacks commits that it once had, and gets no clients
+    is_log_stuck: bool = False  # the database has not finished a write to its log for 30 s
+    unreplicated: tuple[str, ...] = ()  # unlogged tables with rows and the user's slots, which a takeover loses

@@ -40,6 +40,7 @@ from zlayer.node.agent.container.secret_values import secret_values
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
 from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data_plane import Proxy
+from zlayer.node.agent.disk_probe import DiskProbe
 from zlayer.node.agent.disk_survey import DiskSurvey
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.fence import Fence
@@ -48,6 +49,7 @@ from zlayer.node.agent.image_collector import ImageCollector
 from zlayer.node.agent.machine_meter import MachineMeter
 from zlayer.node.agent.network.dns import NodeDns
 from zlayer.node.agent.network.endpoint_logins import EndpointLogins
+from zlayer.node.agent.network.isolation import Isolation
 from zlayer.node.agent.network.node_routing import NodeRouting
 from zlayer.node.agent.network.repair import NetworkRepair
 from zlayer.node.agent.network.sign_in_gate import SignInGate
@@ -139,6 +141,8 @@ class Agent:
             paths.data,
             self.machine,
         )
+        self.disk = self._stats.disk = DiskProbe((paths.data, paths.volumes), clock, self._stats.send_now)
+        self.isolation = Isolation(self._replicas, clock, self._fence.servers, self._stats)
         self._dns = NodeDns(config.network, network, proxy, clock, events)
         on_applied = self._stats.note_routing
         logins = EndpointLogins(upstream, unseal_secret)
@@ -247,6 +251,8 @@ class Agent:
             ("sleepers", self._wake_missed_replicas),
             ("images", self.image_collector.turn),
             ("disk", self._survey.turn),
+            ("disk probe", self.disk.turn),
+            ("isolation", self.isolation.turn),
             *([("fence", self._maintain_fence), ("standby contact", self._ask_standbys)] * has_fence(self._node)),
             *([("voters", self._follow_voters)] * (self.can_be_outvoted is not None)),
             ("names", self._routing.follow_names),
@@ -264,10 +270,13 @@ class Agent:
         return self._fence.is_closed(service, allocation)
 
     def _can_serve(self) -> bool:
-        """Return False while the node arrives, or has fenced a database: its apps may not reach the successor."""
+        """Return False while the node arrives, is cut off from what its sites need, or has fenced a database: its apps
+        may not reach the successor."""
+        if self._stats.is_arriving() or self.isolation.is_useless:
+            return False
         assignments = (replica.state.assignment for replica in self._replicas.values())
         databases = (one for one in assignments if has_streaming_standby(one.service))
-        return not self._stats.is_arriving() and not any(
+        return not any(
             one.allocation.desired == "running" and self.is_fenced(one.service, one.allocation.id) for one in databases
         )
 
@@ -465,6 +474,7 @@ class Agent:
     def _apply_orders(self, orders: NodeOrders) -> None:
         self._note_orders(orders)
         self._routing.set_orders(orders)
+        self.isolation.orders = orders
         if orders.images != self._needed_images:
             self.image_collector.note_rollout()
         self._needed_images = orders.images

@@ -21,6 +21,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats
 from zlayer.model.orders import Upstream
 from zlayer.node.agent.data_plane import Proxy
+from zlayer.node.agent.disk_probe import DiskProbe
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.machine_meter import MachineMeter
 from zlayer.node.agent.surges_core import RateWindow, SurgeWatch
@@ -125,6 +126,7 @@ class StatsReporter:
         self.draining: frozenset[AllocationId] = frozenset()
         self.yielding: dict[AllocationId, float] = {}  # those of `draining` that a successor waits for: `stop.drain`
         self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
+        self.disk: DiskProbe | None = None  # None: the disk is not tested
         self.is_arriving: Callable[[], bool] = lambda: False
         self.read_checks: Callable[[], tuple[NodeCheck, ...]] = tuple  # the node's checks that fail
         self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
@@ -207,6 +209,8 @@ class StatsReporter:
             at=self._clock.now(),
             name=self._node.name,
             full_disk=describe_full_disk(self._folder) if self._folder is not None else "",
+            failed_disk=self.disk.problem if self.disk is not None else "",
+            is_disk_suspect=self.disk is not None and self.disk.is_suspect,
             machine=self._machine.read() if self._machine is not None else None,
             unbound=self._proxy.unbound(),
             checks=self.read_checks(),

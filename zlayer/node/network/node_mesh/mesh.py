@@ -171,9 +171,13 @@ class Mesh:
 
     async def reaches(self, peers: Sequence[MeshPeer]) -> bool:
         """Return whether all these nodes answer a ping through the mesh. Raises OSError."""
+        return all(await self.ping(peers))
+
+    async def ping(self, peers: Sequence[MeshPeer]) -> list[bool]:
+        """Return for each usable peer whether it answers a ping through the mesh. Raises OSError."""
         addresses = tuple(mesh_core.mesh_addresses(mesh_core.plan_mesh(self._config, peers)).values())
         answers = await in_thread(path_mtu.measure, addresses, _PING_BYTES, self._config.mesh_echo_s)
-        return len(answers) == len(addresses)
+        return [address in answers for address in addresses]
 
     async def wait_for_endpoints(self) -> dict[NodeId, str]:
         """Wait until other nodes may be reached at new endpoints; return the endpoint by node.

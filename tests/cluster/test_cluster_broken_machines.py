@@ -1,0 +1,65 @@
+"""Real machines that are broken, or return with old data."""
+
+import asyncio
+import json
+
+import pytest
+from histories.failover.real import real_world, run_on_nodes
+from histories.failover.rules import settle
+from histories.failover.steps import History, Step
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
+
+
+def test_a_hung_disk_and_a_snapshot_lose_no_row() -> None:
+    steps = (Step("hang_disk"), Step("boot_site_snapshot"))
+    with real_world(History("two workers", True, (steps,))) as world:
+        server = world.machines["node-1"]
+        roles = asyncio.run(settle(world, 180))[0].roles
+        asyncio.run(world.take_snapshot(roles["primary"]))
+        count = len(world.acks)
+        server.wait(lambda: len(world.acks) > count + 10, "further rows")
+        for name in (roles["standby"], roles["primary"]):
+            asyncio.run(world.freeze(name))
+        for name in (roles["standby"], roles["primary"]):
+            asyncio.run(world.power_off(name))
+        asyncio.run(world.restore_snapshot(roles["primary"]))
+        asyncio.run(world.repair(""))
+        episode, lacking = asyncio.run(settle(world, 300))
+        assert (episode.roles["primary"], lacking) == (roles["standby"], set())
+
+        former = world.acks[-1].server
+        asyncio.run(world.hang_disk(roles["standby"]))
+        server.wait(lambda: world.acks[-1].server != former, "writes after the disk hangs", 60)
+        assert {ack.row for ack in world.acks} <= asyncio.run(world.read_database())[0]
+        status = server.zlayer("status", check=False)
+        assert (status.returncode, f"the disk of {roles['standby']} does not work" in status.stdout) == (1, True)
+
+
+@pytest.mark.long
+def test_a_drain_names_what_the_standby_lacks() -> None:
+    with real_world(History("two workers", True, ())) as world:
+        server = world.machines["node-1"]
+        world.sql("create unlogged table carts as select 1 as n; create unlogged table empty (n int)")
+        world.sql("select pg_create_physical_replication_slot('reports', true)")
+        roles = asyncio.run(settle(world, 180))[0].roles
+        server.zlayer("node", "drain", roles["primary"], "--yes", check=False)
+        events = json.dumps(server.json("events", "shop/db"))
+        assert 'loses: replication slot reports, unlogged table postgres/carts"' in events
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("layout", "step"),
+    [
+        ("three servers", Step("hang_disk")),
+        ("three servers", Step("break_disk", "leader")),
+        ("two workers", Step("hang_disk", "standby")),
+        ("two workers", Step("slow_disk")),
+        ("three servers", Step("boot_site_snapshot")),
+    ],
+    ids=str,
+)
+def test_a_broken_machine_breaks_no_promise(layout: str, step: Step) -> None:
+    violation, log = run_on_nodes(History(layout, True, ((step,),)))
+    assert not violation, "\n".join((violation, *log))

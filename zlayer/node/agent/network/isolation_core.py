@@ -1,0 +1,32 @@
+"""Decides whether a node that reaches no other node can still serve a site. Pure."""
+
+from collections.abc import Container, Iterable
+
+from zlayer.model.allocation import Assignment
+from zlayer.model.edge.routing import Route, Routing
+
+ServiceKey = tuple[str, str]  # a deployment's name in lower case, and a service
+
+
+def serves_no_site(routing: Routing, ready: Iterable[Assignment], failing: Container[ServiceKey]) -> bool:
+    """Return whether there are public endpoints, and none of them works with this node's replicas alone.
+
+    `ready`: the node's healthy replicas. `failing`: services whose requests fail here.
+    """
+    public = [route for listener in routing.listeners if not listener.internal for route in listener.routes]
+    served = {_key_of(route) for listener in routing.listeners for route in listener.routes}
+    needs = {
+        (one.allocation.deployment.lower(), one.service.name): {
+            (one.allocation.deployment.lower(), other.service) for other in one.service.depends
+        }
+        & served  # a job, such as a migration, is needed only for the start
+        for one in ready
+    }
+    working = {key for key in needs if key not in failing}
+    while lacking := {key for key in working if not needs[key] <= working}:
+        working -= lacking
+    return bool(public) and not any(_key_of(route) in working for route in public)
+
+
+def _key_of(route: Route) -> ServiceKey:
+    return route.deployment.lower(), route.service
