@@ -7,8 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zlayer.config import JobLimits, RestartLimits
-from zlayer.control.jobs.job_status_core import job_state
+from zlayer.config import Config, JobLimits, RestartLimits
 from zlayer.control.jobs.jobs_core import (
     RunStep,
     RunView,
@@ -18,6 +17,7 @@ from zlayer.control.jobs.jobs_core import (
     next_run_step,
     with_result,
 )
+from zlayer.control.status.status_core import ObservedDeployment, describe_service
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, EndCause, ExitRecord
 from zlayer.model.deployment import Deployment, ImageSpec, Job, Placement, Service
 from zlayer.model.ids import AllocationId, NodeId, run_allocation_id
@@ -239,6 +239,12 @@ def test_a_successful_run_clears_the_failure_of_a_deploys_run() -> None:
     assert head.outcome == "succeeded"
     head, run = new_run(head, "shop", "migrate", 1, "operator", 3.0)
     assert with_result(head, msgspec.structs.replace(run, state="failed")).outcome == "succeeded"
+
+
+def job_state(record: DeploymentRecord, service: Service, job: JobRecord, runs: list[RunRecord]) -> tuple[str, str]:
+    observed = ObservedDeployment(record=record, jobs={service.name: job}, runs={service.name: runs})
+    details = describe_service(observed, service.name, 10.0, Config())
+    return details.status, details.message
 
 
 @pytest.mark.parametrize("trigger", ["schedule", "operator"])

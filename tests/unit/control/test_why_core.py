@@ -135,7 +135,7 @@ def test_a_crash_loop_is_reported_while_the_next_attempt_has_just_started() -> N
     assert view.cause == "shop/web/1 crashed 3 times: out of memory: limit 16Mi"
     assert "raise `resources.memory`" in view.fix
     settled = replica(1, {"attempt": 4, "started_at": 900.0, "last_exit": last}, attempt=4, failures=3)
-    assert explain_service(known(settled), "web").state == "note"
+    assert explain_service(known(settled, wanted=1), "web").state == "note"
 
 
 def test_a_failed_pull_is_no_problem_once_the_replica_runs() -> None:

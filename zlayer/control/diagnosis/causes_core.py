@@ -7,7 +7,7 @@ import msgspec
 from zlayer.control.diagnosis.needs_core import Needs
 from zlayer.model.api import ServiceDetails
 from zlayer.model.deployment import Deployment
-from zlayer.model.diagnosis.advice_core import kind_of, rank
+from zlayer.model.diagnosis.advice_core import is_progress, kind_of, rank
 from zlayer.model.diagnosis.conditions import ConditionSeverity
 from zlayer.model.problems import ProblemView
 
@@ -49,7 +49,7 @@ def find_first_fix(spec: Deployment, services: Sequence[ServiceDetails]) -> str:
     troubled = [service for service in services if service.conditions and service.conditions[0].severity != "note"]
     if not troubled:
         return ""
-    worst = min(troubled, key=lambda service: rank(service.conditions[0]))
+    worst = min(troubled, key=lambda service: (rank(service.conditions[0]), is_progress(service.conditions[0])))
     if len(troubled) > 1 and may_follow(worst) and (outage := Causes(spec, troubled, ()).find(worst.name)):
         return outage.fix or worst.conditions[0].fix
     return worst.conditions[0].fix

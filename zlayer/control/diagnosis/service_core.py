@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from zlayer.control.diagnosis.job_core import find_undoing_run, list_job_conditions
 from zlayer.control.diagnosis.listeners_core import find_unserved
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
+from zlayer.control.diagnosis.progress_core import is_leaving, list_progress_conditions
 from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
 from zlayer.control.diagnosis.replica_core import list_replica_conditions
 from zlayer.control.replicas.readiness_core import is_ready
@@ -38,12 +39,18 @@ def _find_conditions(survey: Survey, service: Service) -> Iterator[Condition]:
         yield condition
     if observed.record.deleting:
         return
-    scale, place = observed.scales.get(name), observed.place(name)
+    scale = observed.scales.get(name)
     if has_runs(service):
         if scale is not None and waits_for_data(scale):
             yield _describe_no_replicas(survey, service, scale)
         yield from list_job_conditions(survey, service)
         return
+    yield from _find_details(survey, service, scale)
+    yield from list_progress_conditions(survey, name, is_untouched=is_untouched(observed, name))
+
+
+def _find_details(survey: Survey, service: Service, scale: ScaleRecord | None) -> Iterator[Condition]:
+    observed, name, place = survey.observed, service.name, survey.observed.place(service.name)
     if scale is None:
         yield make_condition("not-rolled-out", place, f"{place.service} waits for its rollout to start", "nothing yet")
     elif scale.wanted == 0:
@@ -67,10 +74,7 @@ def _find_conditions(survey: Survey, service: Service) -> Iterator[Condition]:
 def list_shown(observed: ObservedDeployment, name: str) -> list[AllocationView]:
     """Return the replicas of a service; those that are stopping only if there are no others."""
     views = [view for view in observed.views.get(name, ()) if not _has_stopped(view)]
-    staying = [
-        view for view in views if view.allocation.desired != "stopped" and view.allocation.draining_since is None
-    ]
-    return staying or views
+    return [view for view in views if not is_leaving(view)] or views
 
 
 def find_furthest(survey: Survey, views: Sequence[AllocationView]) -> AllocationView | None:

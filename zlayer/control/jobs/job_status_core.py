@@ -1,50 +1,15 @@
-"""Returns the state of jobs and crons, in the words that services use. Pure.
-
-`pending`: the controller has not processed the newest deploy. `deploying`: the run that a deploy started has not ended.
-`stopped`: that run has not started, and the deployment waits for its data. `failed`: that run failed, and no later run
-succeeded. Everything else is `ready`: runs that a schedule or an operator started do not change the state.
-"""
+"""Finds how far the runs of a job or cron are, and how long a deploy waits for them. Pure."""
 
 from collections.abc import Collection, Sequence
 
 import msgspec
 
-from zlayer.control.jobs.cron_core import schedule_problem
 from zlayer.model.allocation import AllocationView
-from zlayer.model.api import DeploymentState
 from zlayer.model.deployment import Service
-from zlayer.model.jobs import JobRecord, Outcome, RunRecord, runs_on_deploy
+from zlayer.model.jobs import JobRecord, Outcome, RunRecord
 from zlayer.model.records import DeploymentRecord
 
 _UNLIMITED_S = 10 * 365 * 86400.0
-
-
-def job_state(
-    record: DeploymentRecord,
-    service: Service,
-    job: JobRecord | None,
-    runs: Sequence[RunRecord],
-    held: Collection[int] = (),
-) -> tuple[DeploymentState, str]:
-    """Return the state of a job or cron, with the reason. `runs`: by number. `held`: see `list_held`."""
-    open_runs = [run for run in runs if not run.is_over]
-    if record.deleting:
-        return "deleting", f"{len(open_runs)} runs left" if open_runs else ""
-    if job is None or job.is_due or job.revision < record.revision:
-        return "pending", ""
-    if service.rtype == "cron" and (problem := schedule_problem(service)):
-        return "ready", problem  # `failed` would make each deploy fail
-    last = runs[-1] if runs else None
-    deploy_run = next((run for run in reversed(open_runs) if run.trigger == "deploy"), None)
-    if deploy_run is not None and deploy_run.run in held:
-        return "stopped", f"run {deploy_run.run} has not started"
-    if deploy_run is not None:
-        return "deploying", f"run {deploy_run.run} is {deploy_run.state}"
-    if job.outcome == "failed" and runs_on_deploy(service):  # records of older releases have it for other jobs, too
-        return "failed", _describe_failure(runs)
-    if last is None or is_obsolete(record, job, last):
-        return "ready", ""
-    return "ready", f"run {last.run} {last.state}: {last.message}" if last.state == "failed" else ""
 
 
 def list_held(runs: Sequence[RunRecord], views: Sequence[AllocationView]) -> Collection[int]:
@@ -74,11 +39,11 @@ def progress_of(revision: int, job: JobRecord | None, runs: Sequence[RunRecord])
     if job is None or job.is_due or job.revision < revision:
         return JobProgress()  # the controller decides in a moment whether this revision starts a run
     last = runs[-1] if runs else None
-    why = _describe_failure(runs) if job.outcome == "failed" else ""
+    why = describe_failure(runs) if job.outcome == "failed" else ""
     return JobProgress(outcome=job.outcome, begun_at=last.begun_at if last is not None else None, why=why)
 
 
-def _describe_failure(runs: Sequence[RunRecord]) -> str:
+def describe_failure(runs: Sequence[RunRecord]) -> str:
     """Return how the newest run that a deploy started failed; if that run is no longer kept, the newest failed run."""
     failed = [run for run in runs if run.state in ("failed", "cancelled")]
     newest = next((run for run in reversed(failed) if run.trigger == "deploy"), failed[-1] if failed else None)

@@ -17,7 +17,7 @@ from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, U
 from zlayer.control.replicas.restart_core import describe_postponed_restart
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
-from zlayer.model.diagnosis.advice_core import Place, advise, find_fix
+from zlayer.model.diagnosis.advice_core import Place, advise, find_fix, is_progress
 from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
@@ -89,7 +89,7 @@ def _judge_service(
 ) -> Iterator[Finding]:
     name = f"{service.deployment}/{service.name}"
     node = min((replica.node for replica in service.instances if replica.node in lost), default="")
-    worst = next((condition for condition in service.conditions if condition.severity != "note"), None)
+    worst = next((one for one in service.conditions if one.severity != "note" and not is_progress(one)), None)
     fix = worst.fix if worst is not None else ""
     error = partial(
         Problem,

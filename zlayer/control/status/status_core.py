@@ -8,10 +8,11 @@ from zlayer.config import Config
 from zlayer.control.diagnosis.causes_core import find_first_fix
 from zlayer.control.diagnosis.listeners_core import find_unbound
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
+from zlayer.control.diagnosis.progress_core import Replicas
 from zlayer.control.diagnosis.service_core import advise_on_roll_back, list_conditions
 from zlayer.control.jobs import job_status_core
 from zlayer.control.replicas.dependencies_core import longest_start_s
-from zlayer.control.replicas.readiness_core import is_gone, is_ready, why_not_ready, why_unknown
+from zlayer.control.replicas.readiness_core import is_ready, why_not_ready, why_unknown
 from zlayer.control.rollout.canary_core import why_held
 from zlayer.control.scaling.load_core import (
     Measurements,
@@ -132,24 +133,17 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     record = observed.record
     service = record.spec.services[name]
     workload = fingerprint(service)
-    views = [
-        view
-        for view in sorted(observed.views.get(name, ()), key=_sort_key)
-        if not is_gone(view, observed.stats, now, service.stop)
-    ]
+    survey = Survey(observed=observed, now=now, config=config)
+    present = Replicas(survey, name)
+    views = present.all
     measurements = observed.measurements or read_measurements(observed.stats, observed.nodes)
     host = service_host(record.spec.name, name)
     replicas = [describe_replica(view, observed.stats, measurements.usage.get(view.allocation.id)) for view in views]
     if not service.health.first_request:  # the nodes may not know yet that it was turned off
         replicas = [msgspec.structs.replace(replica, answer_error="") for replica in replicas]
     wanted = observed.scales[name].wanted if name in observed.scales else 0
-    conditions = list_conditions(Survey(observed=observed, now=now, config=config), name)
-    if has_runs(service):
-        state, message = job_status_core.job_state(
-            record, service, observed.jobs.get(name), observed.runs.get(name, ()), observed.held_runs.get(name, ())
-        )
-    else:
-        state, message = find_state(observed, name, views, conditions)
+    conditions = list_conditions(survey, name)
+    state, message = find_state(observed, name, present, conditions)
     completed = sum(view.is_completed and view.allocation.workload == workload for view in views)
     pause = observed.pauses.get(name)
     maintenance = pause.maintenance if pause is not None else None
@@ -288,10 +282,6 @@ def _is_asleep(observed: ObservedDeployment, name: str, replicas: Sequence[Repli
     """Return whether every replica sleeps until a request comes, or was stopped after sleeping for a while."""
     scale = observed.scales.get(name)
     return all(replica.is_asleep for replica in replicas) if replicas else scale is not None and scale.wakes_to > 0
-
-
-def _sort_key(view: AllocationView) -> tuple[int, float, str]:
-    return (view.allocation.replica, view.allocation.created_at, view.allocation.id)
 
 
 def _describe_activity(view: AllocationView, stats: Sequence[NodeStats]) -> str:

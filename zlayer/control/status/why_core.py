@@ -28,6 +28,7 @@ from zlayer.control.status.why_problems_core import NEEDS, describe_outage, with
 from zlayer.control.status.why_replica_core import fact_of, name_of, replica_facts
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import CertificateView, ServiceDetails
+from zlayer.model.diagnosis.advice_core import is_progress
 from zlayer.model.ids import AllocationId
 from zlayer.model.jobs import has_runs
 from zlayer.model.problems import ProblemView
@@ -87,17 +88,16 @@ def explain_service(evidence: Evidence, service: str) -> WhyView:
     """Explain the state of a service."""
     observed, details = evidence.observed, evidence.services[service]
     name, spec = f"{details.deployment}/{service}", observed.record.spec.services[service]
-    found = [fact_of(condition) for condition in details.conditions]
+    found = [fact_of(condition) for condition in details.conditions if not is_progress(condition)]
     facts = [_declaration_fact(evidence, service)]
     if not observed.record.deleting and has_runs(spec):
         facts += job_facts(name, spec, found, observed.runs.get(service, ()), evidence.survey.now)
     elif not observed.record.deleting:
         facts += _service_facts(evidence, details, found)
     facts = with_problems(facts, name, evidence.problems, evidence.causes.find(service))
+    facts = _with_progress(_with_needs(evidence, service, facts), details)
     ready = f"{name} is ready: {details.replicas} of {details.desired_replicas} replicas get requests"
-    view = _make_view(
-        name, _with_needs(evidence, service, facts), f"{name} has no problem" if has_runs(spec) else ready
-    )
+    view = _make_view(name, facts, f"{name} has no problem" if has_runs(spec) else ready)
     return _with_telling_log(evidence, service, view)
 
 
@@ -119,7 +119,15 @@ def _service_facts(evidence: Evidence, details: ServiceDetails, found: Sequence[
     yield from _timeout_facts(evidence, views)
 
 
-def _with_needs(evidence: Evidence, service: str, facts: Sequence[WhyFact]) -> Sequence[WhyFact]:
+def _with_progress(facts: list[WhyFact], details: ServiceDetails) -> list[WhyFact]:
+    """Add why the service is not ready, unless a more detailed condition or a needed service explains that."""
+    worst = details.conditions[0] if details.conditions else None
+    if worst is None or not is_progress(worst) or worst.severity == "note":
+        return facts
+    return facts if any(fact.name == NEEDS and fact.cause for fact in facts) else [*facts, fact_of(worst)]
+
+
+def _with_needs(evidence: Evidence, service: str, facts: list[WhyFact]) -> list[WhyFact]:
     """Return the facts after the one about what the service needs, if that is down."""
     details, outage = evidence.services[service], evidence.causes.find(service)
     if outage is None or evidence.observed.record.deleting:

@@ -1,7 +1,8 @@
 """The table of the kinds of conditions: how bad each is, and what to do about it. Pure.
 
 `status`, `why`, notifications and a failed deploy all take their advice from here. To add a kind, add a row, yield it
-in `zlayer/control/diagnosis`, and add a case to `tests/unit/control/diagnosis/test_same_advice.py`.
+in `zlayer/control/diagnosis`, and add a case to `tests/unit/control/diagnosis/test_same_advice.py`. If the kind changes
+the state of a service, also add it to a table of `zlayer/control/status/state_core.py`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,6 +15,7 @@ from zlayer.model.diagnosis.conditions import Condition, ConditionSeverity
 
 UNKNOWN_DEPLOY = "zlayer deploy FILE"
 TOO_LARGE_FIX = "reduce `resources`, or add a larger node"
+PROGRESS = "progress"  # the step of the kinds that sum up a service; other conditions have the details
 _SEVERITIES = get_args(ConditionSeverity)
 
 
@@ -72,6 +74,16 @@ KINDS: Mapping[str, Kind] = {
         "roll", "waits", "zlayer rollout promote {p.deployment}, or: zlayer rollout undo {p.deployment}"
     ),
     "login-refused": Kind("deploy", "wrong", _CORRECT),
+    # How far the service is as a whole
+    "pending": Kind(PROGRESS, "waits", may_follow=True),
+    "rolling-out": Kind(PROGRESS, "waits", may_follow=True),
+    "scaling": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-leaving": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-starting": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-unready": Kind(PROGRESS, "waits", may_follow=True),
+    "login-pending": Kind(PROGRESS, "waits", may_follow=True),
+    "roll-back-ended": Kind(PROGRESS, "note"),
+    "completed": Kind(PROGRESS, "note"),
     # What operators and the file ask for
     "not-rolled-out": Kind("wanted", "waits"),
     "missing-data": Kind("wanted", "wrong", _RESTORE + "; to start it without a restore: zlayer start {p.service}"),
@@ -189,6 +201,12 @@ KINDS: Mapping[str, Kind] = {
         "run", "wrong", "zlayer job logs {p.subject}; fix the cause, then: zlayer job run {p.service}", may_follow=True
     ),
     "run-undid-deploy": Kind("run", "wrong", "zlayer job logs {p.subject}; " + _CORRECT),
+    "deploy-run-held": Kind(PROGRESS, "waits", may_follow=True),
+    "deploy-run-open": Kind(PROGRESS, "waits", may_follow=True),
+    "deploy-run-failed": Kind(
+        PROGRESS, "wrong", "zlayer logs {p.service}; fix the cause, then: zlayer job run {p.service}", may_follow=True
+    ),
+    "deploy-run-repeated": Kind(PROGRESS, "waits", may_follow=True),
     # What only the reports of all nodes show (zlayer/control/problems)
     "requests-fail": Kind("requests", "wrong", "zlayer logs {p.service}", may_follow=True),
     "too-many-requests": Kind("requests", "wrong", "zlayer scale {p.service} {p.count}", may_follow=True),
@@ -223,6 +241,11 @@ def make_condition(kind: str, place: Place, summary: str, cause: str = "", fix: 
 def rank(condition: Condition) -> int:
     """Return a smaller number for a worse condition."""
     return _SEVERITIES.index(condition.severity)
+
+
+def is_progress(condition: Condition) -> bool:
+    """Return whether the condition only sums up a service, so that an equally bad one explains more."""
+    return kind_of(condition.kind).step == PROGRESS
 
 
 def find_fix(conditions: Iterable[Condition]) -> str:

@@ -10,6 +10,7 @@ from zlayer.cli.status.overview import findings_of
 from zlayer.client.deploy import _failure, verdict_of
 from zlayer.control.diagnosis.observed_core import Inspection
 from zlayer.control.diagnosis.reasons_core import find_failure
+from zlayer.control.status.state_core import JOB_STATES, SERVICE_STATES
 from zlayer.control.status.why_core import explain_deployment, explain_service
 from zlayer.model.allocation import Answer
 from zlayer.model.api import CertificateView
@@ -84,6 +85,11 @@ def cron(*runs: RunRecord, job: JobRecord = JOB, **fields: Any) -> Shop:
     return Shop(replace(CRON, **fields)).change(jobs={"web": job}, runs={"web": runs})
 
 
+def migration(state: Any, *later: RunRecord, outcome: Any = "waiting") -> Shop:
+    first = replace(run(state), trigger="deploy")
+    return cron(first, *later, job=replace(JOB, outcome=outcome), rtype="job", schedule=None)
+
+
 def undone_by_run() -> Shop:
     shop = cron(replace(run("failed"), trigger="deploy", revision=1), rtype="job", schedule=None)
     fields = {"rolled_back_from": 1, "restores": 0, "rolled_back_because": "shop.api did not start"}
@@ -105,6 +111,7 @@ def blocked_by_run() -> Shop:
     return shop.change(jobs={"report": JOB}, runs={"report": [run("running", "report")]})
 
 
+REPLACED = replica(WEB, id="web-0", workload="earlier", revision=1, draining_since=9.0)
 ANSWER = Answer(status=500, text="GET / answered 500", is_failure=True)
 UNLOGGED = Decision(at=20.0, kind="log-end", deployment="shop", message="its output is not recorded")
 RUSH = Traffic(at=NOW, generation=1, allocations=(AllocationTraffic(WEB_1, rps=80, refused_rps=40),))
@@ -124,6 +131,15 @@ CASES: dict[str, tuple[Shop, str]] = {
         "rollout promote shop",
     ),
     "login-refused": (with_record(unset_logins={"web": "the password is wrong"}), "zlayer ship"),
+    "pending": (cron(job=replace(JOB, revision=1)), ""),
+    "rolling-out": (Shop(WEB).change(rollouts={"web": ROLLING}), ""),
+    "scaling": (Shop(WEB).change(scales={"web": ScaleRecord(wanted=2, by="operator", reason="", at=NOW)}), ""),
+    "replicas-leaving": (Shop(WEB).change(views={"web": [replica(WEB), REPLACED]}), ""),
+    "replicas-starting": (with_replica({"health": "starting"}, created_at=NOW), ""),
+    "replicas-unready": (with_replica({"health": "starting"}), ""),
+    "login-pending": (with_record(unset_logins={"web": ""}), ""),
+    "roll-back-ended": (Shop(WEB).change(rollouts={"web": replace(ROLLING, state="rolled-back")}), ""),
+    "completed": (with_replica(ended("exited with code 0", code=0) | {"is_completed": True}), ""),
     "not-rolled-out": (Shop(WEB).change(record=Shop(service("api"), WEB).observed.record), ""),
     "missing-data": (without_replicas(waiting_scale(None, 9.0)), "zlayer restore --all"),
     "stopped": (without_replicas(ScaleRecord(wanted=0, by="operator", reason="", at=9.0)), "scale shop/web 1"),
@@ -199,6 +215,10 @@ CASES: dict[str, tuple[Shop, str]] = {
     "run-open": (cron(run("running")), ""),
     "run-failed": (cron(run("failed")), "zlayer job logs shop/web/4"),
     "run-undid-deploy": (undone_by_run(), "zlayer job logs shop/web/4; correct the mistake, then: zlayer ship"),
+    "deploy-run-held": (migration("waiting").change(held_runs={"web": {4}}), ""),
+    "deploy-run-open": (migration("running"), ""),
+    "deploy-run-failed": (migration("cancelled", outcome="failed"), "zlayer job run shop/web"),
+    "deploy-run-repeated": (migration("cancelled", replace(run("running"), run=5), outcome="failed"), ""),
     "requests-fail": (Shop(WEB).report(failing=(failing("web"),)), "zlayer logs shop/web"),
     "too-many-requests": (Shop(WEB).report(traffic=RUSH), "zlayer scale shop/web 2"),
     "blocked-by-run": (blocked_by_run(), "zlayer job cancel shop/report/4"),
@@ -209,6 +229,8 @@ CASES: dict[str, tuple[Shop, str]] = {
 }
 # Only `why` looks into the container or reads events. `status` has the advice of the failing check, or no problem
 INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreached"}
+# These always follow the condition of a replica or run
+SUMMARIES = {"replicas-starting", "replicas-unready", "deploy-run-held", "deploy-run-open", "deploy-run-repeated"}
 # Found in the reports of all nodes, which do not decide a deploy
 OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken"}
 OF_THE_CLUSTER |= {"certificate-not-issued", "certificate-not-added"}
@@ -226,7 +248,7 @@ def test_status_why_and_a_failed_deploy_give_the_same_fix(kind: str) -> None:
     fix = explain_service(evidence, name).fix
     assert part in fix if part else not fix
     if kind not in OF_THE_CLUSTER:
-        assert evidence.services[name].conditions[0].kind == kind
+        assert evidence.services[name].conditions[kind in SUMMARIES].kind == kind
     if kind in INSPECTED:
         return
     listed = [one for one in shop.problems().problems if f"shop/{name}" in one.services or one.kind == "deploy"]
@@ -239,6 +261,59 @@ def test_status_why_and_a_failed_deploy_give_the_same_fix(kind: str) -> None:
     assert explain_deployment(evidence).fix == state.deployment.fix == fix
     assert _failure("shop", 2, state, 1.0, has_timeout=False).fix.startswith(fix) or state.services[0].awaits_decision
     assert verdict_of(state).state == "good" or verdict_of(state).fix == fix
+
+
+STATES = {
+    "deleting": "deleting",
+    "pending": "pending",
+    "rollout-failed": "failed",
+    "rolling-out": "deploying",
+    "scaling": "deploying",
+    "replicas-leaving": "deploying",
+    "asleep-stopped": "ready",
+    "stopped": "stopped",
+    "no-replicas": "stopped",
+    "missing-data": "stopped",
+    "replicas-starting": "deploying",
+    "replicas-unready": "degraded",
+    "completed": "ready",
+    "login-refused": "failed",
+    "login-pending": "deploying",
+    "roll-back-ended": "rolled-back",
+    "port-in-use": "degraded",
+    "endpoint-refused": "degraded",
+    "crashed": "degraded",
+    "frozen": "ready",
+    "maintenance": "ready",
+    "schedule-invalid": "ready",
+    "run-failed": "ready",
+    "deploy-run-held": "stopped",
+    "deploy-run-open": "deploying",
+    "deploy-run-failed": "failed",
+    "deploy-run-repeated": "failed",
+}
+
+
+@pytest.mark.parametrize(("kind", "state"), STATES.items())
+def test_the_state_of_a_service_with_a_condition(kind: str, state: str) -> None:
+    assert CASES[kind][0].progress().services[0].status == state
+
+
+@pytest.mark.parametrize(("refusal", "state"), [("", "ready"), ("the password is wrong", "failed")])
+def test_a_sleeping_database_waits_for_no_login_but_keeps_its_refusal(refusal: str, state: str) -> None:
+    shop = with_record(unset_logins={"web": refusal}).change(views={"web": [replica(WEB, {"asleep": True})]})
+    assert shop.progress().services[0].status == state
+
+
+def test_only_kinds_of_the_table_decide_a_state() -> None:
+    assert SERVICE_STATES.keys() | JOB_STATES.keys() <= KINDS.keys()
+
+
+@pytest.mark.parametrize("kind", CASES)
+def test_why_calls_no_service_ok_that_status_waits_for_or_calls_failed(kind: str) -> None:
+    evidence = CASES[kind][0].evidence()
+    unready = [name for name, one in evidence.services.items() if one.status not in ("ready", "rolled-back")]
+    assert [name for name in unready if explain_service(evidence, name).state in ("ok", "note")] == []
 
 
 @pytest.mark.parametrize("kind", ["cannot-start", "out-of-memory", "too-large", "node-drained", "crashed"])
