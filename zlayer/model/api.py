@@ -236,6 +236,11 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     server_error: str = ""  # its last answer to that request, if that is a 5xx, whether or not it fails a deploy
     is_completed: bool = False  # it has exited with 0, and `restart` lets it stay so
 
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the replica drains or stops."""
+        return self.is_draining or self.desired == "stopped"
+
 
 class LogUse(msgspec.Struct, frozen=True, kw_only=True):
     """Disk space used by the log of a replica's current attempt."""

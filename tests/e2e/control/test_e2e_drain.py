@@ -101,6 +101,28 @@ def test_slow_requests_finish_during_a_scale_down(shared: Instance) -> None:
     shared.wait(lambda: len(shared.replicas("lab/echo")) == 1, "one replica")
 
 
+@pytest.mark.long
+def test_nothing_waits_for_a_replica_that_an_earlier_scale_down_left_draining(shared: Instance) -> None:
+    def app(number: int) -> str:
+        stop = {"grace": "1s", "drain": "1h"}  # a command that waits for the drain times out
+        return deployment("lab", echo=service(replicas=2, env={"ROLL": str(number)}, stop=stop))
+
+    def count_draining() -> int:
+        return sum(replica["is_draining"] for replica in shared.replicas("lab/echo"))
+
+    shared.deploy(app(1))
+    with shared.space.connect("127.0.0.1", 8080) as first, shared.space.connect("127.0.0.1", 8080) as second:
+        for count, channel in enumerate((first, second), 1):  # the balancer gives each replica one
+            channel.sendall(b"GET /sleep?s=300 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            shared.wait(lambda count=count: shared.metric("zlayer_proxy_open_requests") == count, "an open request")
+        assert shared.zlayer("scale", "lab/echo", "1", "--timeout", "2s", check=False).returncode == 124
+        assert count_draining() == 1
+        assert shared.zlayer("status", check=False).returncode == 0
+        shared.zlayer("scale", "lab/echo", "3", "--timeout", "40s")
+        shared.deploy(app(1))
+        assert (count_draining(), len(shared.replicas("lab/echo"))) == (1, 3)
+
+
 def test_a_request_beyond_the_drain_time_is_cut(shared: Instance) -> None:
     shared.deploy(deployment("lab", echo=service(stop={"grace": "1s", "drain": "1s"})))
     (asked,) = slow(shared, 1, 30)

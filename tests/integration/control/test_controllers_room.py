@@ -130,6 +130,9 @@ async def test_a_rollout_does_not_wait_for_replicas_that_a_scale_down_left_drain
         await cluster.until(lambda: rollout_of(cluster) == (2, "done"))
         replicas = cluster.deployments.service("shop", "web").instances
         assert {one.replica for one in replicas if one.is_draining and one.desired == "running"} == {2, 3, 4, 5}
+        await cluster.settled("shop")
+        assert cluster.deployments.get("shop").status == "ready"
+        assert sum(one.is_draining for one in cluster.deployments.service("shop", "web").instances) == 4
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(40, marks=[pytest.mark.long, pytest.mark.timeout(600)])])

@@ -108,6 +108,27 @@ def test_the_state_of_a_deployment(given: ObservedDeployment, state: str, is_set
     assert summarize_deployment(given, NOW, CONFIG).status == state
 
 
+@pytest.mark.parametrize(
+    ("by", "wanted", "leaving", "state"),
+    [
+        ("autoscale", 1, {"draining_since": NOW}, "ready"),
+        ("operator", 1, {"draining_since": NOW - 9, "desired": "stopped", "stopped_at": NOW}, "ready"),
+        ("spec", 1, {"draining_since": 4.0, "workload": "earlier"}, "ready"),  # before the last deploy
+        ("autoscale", 1, {"draining_since": 6.0, "workload": "earlier"}, "deploying"),  # the last deploy replaced it
+        ("spec", 1, {"draining_since": 6.0}, "ready"),  # before a deploy that has only reset the number
+        ("spec", 1, {"draining_since": 7.0}, "deploying"),  # the last deploy lowered `replicas`
+        ("operator", 0, {"draining_since": 4.0}, "deploying"),
+    ],
+)
+def test_only_a_stop_and_the_last_deploy_wait_for_a_leaving_replica(
+    by: str, wanted: int, leaving: dict[str, object], state: str
+) -> None:
+    scale = ScaleRecord(wanted=wanted, by=by, reason="", at=7.0)  # type: ignore[arg-type]
+    given = observed(*[view(1)][:wanted], view(2, **leaving), scales={"web": scale})
+    details = describe_deployment(given, NOW, CONFIG)
+    assert (details.status, details.is_settled) == (state, state == "ready")
+
+
 def test_service_details_have_counts_and_the_failing_replica() -> None:
     details = describe_service(observed(view(1), view(2, phase="stopped", health="unknown")), "web", NOW, CONFIG)
     assert (details.replicas, details.running_replicas, details.desired_replicas) == (1, 1, 2)

@@ -40,10 +40,11 @@ def scale(service: Target, replicas: int, if_revision: int | None, wait: bool, t
     Example:
       zlayer scale my-app/web 5
     """
+    leaving = _list_leaving(service) if wait else []
     accepted = request_scale(service, replicas, "zlayer scale", if_revision=if_revision)
     count = replicas
     if wait:
-        count = wait_for_service(connect(), service, timeout_s=timeout).desired_replicas
+        count = wait_for_service(connect(), service, timeout_s=timeout, ignored=leaving).desired_replicas
     text = "1 replica" if count == 1 else f"{count} replicas"
     state = "wanted" if not wait else "runs" if count == 1 else "run"
     changed = f", not {replicas}: the number was changed again meanwhile" if count != replicas else ""
@@ -53,6 +54,12 @@ def scale(service: Target, replicas: int, if_revision: int | None, wait: bool, t
         click.echo(
             f"held for another {left_s:.0f} s; then its targets decide" if left_s > 0 else "its targets decide now"
         )
+
+
+def _list_leaving(service: Target) -> list[str]:
+    """Return the allocations that already drain or stop."""
+    details = connect().get(service_path(service.deployment, service.service), ServiceDetails)
+    return [replica.allocation for replica in details.instances if replica.is_leaving]
 
 
 def request_scale(service: Target, replicas: int, reason: str, *, if_revision: int | None = None) -> ServiceDetails:

@@ -1,5 +1,6 @@
 """Waits until a service has the desired replicas, or until a deployment is removed."""
 
+from collections.abc import Collection
 from http import HTTPStatus
 
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
@@ -13,8 +14,11 @@ from zlayer.model.diagnosis.former_messages_core import read_message
 _SETTLED = ("ready", "rolled-back", "stopped")  # no change in progress, and no problem
 
 
-def wait_for_service(client: ApiClient, target: Target, *, timeout_s: float) -> ServiceDetails:
-    """Return the service when exactly the desired replicas are ready. Raises TimedOutError, DeployFailedError."""
+def wait_for_service(
+    client: ApiClient, target: Target, *, timeout_s: float, ignored: Collection[str] = ()
+) -> ServiceDetails:
+    """Return the service when exactly the desired replicas are ready, and all others have stopped. `ignored`: the
+    allocations that an earlier change has left draining. Raises TimedOutError, DeployFailedError."""
     name = f"{target.deployment}/{target.service}"
     waiting = continues_after_interrupt(f"the change of {name}", f"zlayer status {target.deployment}")
     message = f"{name} does not have the desired replicas"
@@ -26,9 +30,15 @@ def wait_for_service(client: ApiClient, target: Target, *, timeout_s: float) -> 
                 _check_disks(name, service)
             if service is None or state.deployment.status == "deleting":
                 break
-            if service.status in _SETTLED and service.running_replicas == service.desired_replicas:
+            if service.status in _SETTLED and _has_only_desired(service, ignored):
                 return service
     raise DeployFailedError(f"{name} was removed meanwhile", fix=f"zlayer events {target.deployment}")
+
+
+def _has_only_desired(service: ServiceDetails, ignored: Collection[str]) -> bool:
+    leaving = [replica for replica in service.instances if replica.is_leaving]
+    staying = service.running_replicas - sum(replica.phase == "running" for replica in leaving)
+    return staying == service.desired_replicas and all(replica.allocation in ignored for replica in leaving)
 
 
 def _check_disks(name: str, service: ServiceDetails) -> None:

@@ -5,9 +5,10 @@ from collections.abc import Iterator
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.replicas.readiness_core import is_gone, is_ready
 from zlayer.model.allocation import AllocationView
+from zlayer.model.deployment import Service
 from zlayer.model.diagnosis.advice_core import make_condition
 from zlayer.model.diagnosis.conditions import Condition
-from zlayer.model.records import RolloutRecord
+from zlayer.model.records import RolloutRecord, ScaleRecord
 from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.workload import fingerprint
 
@@ -58,11 +59,12 @@ def _find_progress(
     if rollout.state == "rolling":
         yield "rolling-out", f"is being updated to revision {record.revision}"
         return
-    wanted = observed.scales[name].wanted if name in observed.scales else 0
+    scale = observed.scales.get(name)
+    wanted = scale.wanted if scale is not None else 0
     if len(live) != wanted:
         yield "scaling", f"is being scaled from {len(live)} to {wanted}"
-    if replicas.leaving:
-        yield "replicas-leaving", f"waits until {len(replicas.leaving)} of its replicas have stopped"
+    if awaited := sum(_is_awaited(view, record.spec.services[name], rollout, scale) for view in replicas.leaving):
+        yield "replicas-leaving", f"waits until {awaited} of its replicas {'has' if awaited == 1 else 'have'} stopped"
     if replicas.unready:
         is_new = all(_is_first_start(view, rollout) for view in replicas.unready)
         count = f"{len(replicas.unready)} of {len(live)} replicas"
@@ -74,6 +76,19 @@ def _find_progress(
         yield "roll-back-ended", "has been rolled back"
     elif live and all(view.is_completed for view in live):
         yield "completed", "has completed"
+
+
+def _is_awaited(view: AllocationView, service: Service, rollout: RolloutRecord, scale: ScaleRecord | None) -> bool:
+    """Return whether a leaving replica belongs to a change that is in progress: a stop, or the last deploy.
+
+    After another scale-down or an earlier deploy, it may finish its streams for hours, beside a complete service."""
+    if scale is None or scale.wanted == 0:
+        return True
+    allocation = view.allocation
+    left_at = allocation.draining_since or allocation.stopped_at or 0.0
+    is_replaced = allocation.workload != fingerprint(service)
+    is_scaled_by_deploy = scale.by == "spec" and left_at >= scale.at
+    return left_at >= rollout.started_at and (is_replaced or is_scaled_by_deploy)
 
 
 def _is_first_start(view: AllocationView, rollout: RolloutRecord) -> bool:

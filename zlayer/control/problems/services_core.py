@@ -164,7 +164,7 @@ def _is_rolled_out(status: ClusterStatus, deployment: DeploymentDetails, service
 
 def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
     """Return why healthy replicas get no requests for a moment; empty: a replica is not ready for another reason."""
-    unready = [replica for replica in service.instances if not (replica.is_ready or replica.is_completed)]
+    unready = [one for one in service.instances if not (one.is_ready or one.is_completed or one.is_leaving)]
     if not unready or any((one.desired, one.phase) != ("running", "running") for one in unready):
         return ""
     if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # the node froze the replicas
