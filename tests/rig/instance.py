@@ -329,10 +329,11 @@ class Instance:
         port: int = 8080,
         timeout_s: float = 30,
         login: str = "",
+        source: str = "",
     ) -> Answer:
-        """Send one request on a new connection. `login`: user:password."""
+        """Send one request on a new connection. `login`: user:password. `source`: the client's address."""
         connection = http.client.HTTPConnection(host, port)
-        connection.sock = self.space.connect(address, port, timeout_s=timeout_s)
+        connection.sock = self.space.connect(address, port, timeout_s=timeout_s, source=source)
         fields = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
         return _answer(connection, method, path, {"Host": host, **fields})
 

@@ -69,12 +69,15 @@ class Namespaces:
         """Return the command that runs `argv` in both namespaces."""
         return ["nsenter", "-t", str(self.pid), "-n", "-m", "--", *argv]
 
-    def connect(self, address: str, port: int, *, timeout_s: float = 5.0) -> socket.socket:
-        """Open a TCP connection from inside the network namespace; the socket works anywhere."""
+    def connect(self, address: str, port: int, *, timeout_s: float = 5.0, source: str = "") -> socket.socket:
+        """Open a TCP connection from inside the network namespace, and from its address `source`. The socket works
+        anywhere."""
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         channel = self.socket(family)
         channel.settimeout(timeout_s)
         try:
+            if source:
+                channel.bind((source, 0))
             channel.connect((address, port))
         except BaseException:
             channel.close()

@@ -9,7 +9,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.deployment import Placement, Service
 from zlayer.model.edge.cache import AskedPurge
-from zlayer.model.edge.results import FailingEndpoint, FailingPath
+from zlayer.model.edge.results import FailingEndpoint, FailingPath, TurnedAway
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import Editions
@@ -156,6 +156,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     failing: tuple[FailingEndpoint, ...] | None = ()  # None: the node has not watched the requests for long enough
     failing_paths: tuple[FailingPath, ...] = ()
     is_arriving: bool = False  # the machine has just started or joined, and does not reach all other nodes yet
+    turned_away: tuple[TurnedAway, ...] = ()
 
     @property
     def shown(self) -> str:

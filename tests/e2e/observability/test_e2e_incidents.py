@@ -43,6 +43,7 @@ class SharedShop:
         shop.paths = ["/books"]
         shop.reset_file()
         shop.deploy()
+        shop.host = "localhost"
         shop.wait_until_well()
         self.is_well = True
 
@@ -95,17 +96,22 @@ def test_all_name_the_cause_of_an_incident(shops: SharedShop, incident: Incident
     known, begun_at = len(shop.hook.messages), time.time()
     with contextlib.closing(incident(shop)) as story:
         expected = next(story)
-        first = shop.node.wait(lambda: shop.hook.messages[known:], "a notification")[0]
-        print(first["text"])
-        assert_names_cause(" ".join((first["title"], *first["text"].splitlines()[1:2])), expected)
+        if expected.is_sent:
+            first = shop.node.wait(lambda: shop.hook.messages[known:], "a notification")[0]
+            print(first["text"])
+            assert_names_cause(" ".join((first["title"], *first["text"].splitlines()[1:2])), expected)
+        else:
+            shop.node.wait(shop.problems, "a warning")
         advice = read_pages(shop, expected)
+        assert not expected.is_warning or shop.node.zlayer("status", check=False).returncode == 0
         with pytest.raises(StopIteration):
             story.send(advice)
     shop.wait_until_well()
     messages = shop.hook.messages[known:]
     print(*(message["text"] for message in messages), sep="\n--\n")
     raised = [{one["id"] for one in message["problems"] if one["state"] == "new"} for message in messages]
-    assert set().union(*raised) == raised[0], "one cause is one notification"
+    assert bool(messages) == expected.is_sent
+    assert set().union(*raised) == set().union(*raised[:1]), "one cause is one notification"
     assert not expected.is_outage or OUTAGE_TIMES.search(messages[-1]["text"])
 
     def read_history() -> str:
@@ -169,10 +175,40 @@ def run_a_long_report(shop: Shop) -> None:
     shop.node.zlayer("job", "run", "shop/nightly", "--wait")
 
 
+def refuse_an_abusive_client(shop: Shop) -> None:
+    shop.services["web"]["endpoints"][0]["limits"] = {"rate": "10/s"}
+    shop.deploy()
+    start, refused = len(shop.answers), 0
+    while refused < 200 or len(shop.answers) < start + 80:
+        refused += shop.node.ask("/", source="127.0.0.99").status == 429
+
+
+def remove_a_host_that_only_a_scanner_requests(shop: Shop) -> None:
+    (endpoint,) = shop.services["web"]["endpoints"]
+    endpoint["host"] = ["localhost", "old.example.test"]
+    shop.deploy()
+    shop.wait_for_answers(20)
+    assert shop.node.ask("/books", host="old.example.test").status == 200
+    shop.wait_for_answers(20)
+    endpoint["host"] = ["localhost"]
+    shop.deploy()
+    for path in ("/.env", "/wp-admin", "/.git/config", "/login.php") * 5:
+        assert shop.node.ask(path, host="old.example.test").status == 404
+        shop.wait_for_answers(4)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     "situation",
-    [start_slowly, migrate_for_long, scan_paths, work_during_maintenance, run_a_long_report],
+    [
+        start_slowly,
+        migrate_for_long,
+        scan_paths,
+        work_during_maintenance,
+        run_a_long_report,
+        refuse_an_abusive_client,
+        remove_a_host_that_only_a_scanner_requests,
+    ],
     ids=lambda situation: situation.__name__,
 )
 def test_a_healthy_situation_is_no_incident(shops: SharedShop, situation: Callable[[Shop], None]) -> None:

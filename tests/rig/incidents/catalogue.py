@@ -20,6 +20,8 @@ class Expected(NamedTuple):
     target: str = "shop/web"  # of `why`: the public service, unless that is not affected
     log: str = ""  # the line of a log that `status` and `why` quote
     is_outage: bool = True  # the notification of its end has the times
+    is_sent: bool = True  # there is a notification
+    is_warning: bool = False  # `status` must exit with 0
 
 
 Story = Generator[Expected, str, None]
@@ -165,6 +167,47 @@ def web_crashes_at_its_start(shop: Shop) -> Story:
     shop.node.zlayer("restart", "shop/web")
 
 
+# -- visitors who get no server error ---------------------------------------------------------------------------------
+
+
+def a_rate_limit_refuses_visitors(shop: Shop) -> Story:
+    (endpoint,) = shop.services["web"]["endpoints"]
+    endpoint["limits"] = {"rate": "1/s"}
+    shop.deploy()
+    cause = "the rate limit of shop/web refuses most visitors"
+    advice = yield Expected("shop/web", cause, cause, is_outage=False, is_warning=True)
+    assert "raise `limits.rate` of web" in advice
+    endpoint["limits"] = {"rate": "100/s"}
+    shop.write()
+    shop.type_advice(advice)
+
+
+def a_deploy_removes_the_host(shop: Shop) -> Story:
+    (endpoint,) = shop.services["web"]["endpoints"]
+    endpoint["host"] = ["example.test", "www.example.test"]
+    shop.host = "www.example.test"
+    shop.deploy()
+    shop.wait_for_answers(30)
+    endpoint["host"] = ["example.test"]
+    shop.deploy()
+    cause = "shop/web no longer serves www.example.test"
+    advice = yield Expected("shop/web", cause, cause, is_outage=False, is_warning=True)
+    assert "add www.example.test to `host` of web" in advice
+    endpoint["host"].append("www.example.test")
+    shop.write()
+    shop.type_advice(advice)
+
+
+def visitors_give_up_on_a_path(shop: Shop) -> Story:
+    shop.paths = ["/books", "/books", "/books", "/orders"]
+    shop.wait_for_answers(12)
+    shop.set_mode("web", "slow")
+    cause = "visitors give up on GET /orders of shop/web"
+    advice = yield Expected("shop/web", cause, cause, is_outage=False, is_sent=False, is_warning=True)
+    assert "/orders" in shop.type_advice(advice)
+    shop.set_mode("web", "ok")
+
+
 # -- deploys -----------------------------------------------------------------------------------------------------------
 
 
@@ -254,6 +297,9 @@ OTHERS: tuple[Incident, ...] = (
     the_api_is_not_restarted,
     web_hangs,
     web_crashes_at_its_start,
+    a_rate_limit_refuses_visitors,
+    a_deploy_removes_the_host,
+    visitors_give_up_on_a_path,
     a_deploy_names_no_image,
     a_deploy_crashes,
     a_deploy_asks_for_too_much,

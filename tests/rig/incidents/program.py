@@ -63,6 +63,7 @@ class App(http.server.BaseHTTPRequestHandler):
             query("set lock_timeout = 50; insert into visits select repeat('x', 1000)")
             urllib.request.urlopen(os.environ["API_URL"], timeout=0.7).close()
         elif self.path == "/orders":
+            time.sleep(3 if App.mode == "slow" else 0)
             query("table " + os.environ["ORDERS"])
         return 200 if self.path in ("/", "/books", "/orders") else 404
 

@@ -94,6 +94,7 @@ class Shop:
         self.services = shop_services(database_image)
         self.file = node.base / "shop.yaml"
         self.paths = ["/books"]  # that visitors request
+        self.host = "localhost"
         self.answers: list[tuple[str, int | None]] = []  # path and status; None: no answer
 
     def write(self) -> None:
@@ -124,10 +125,10 @@ class Shop:
         """Run a statement in the database."""
         self.node.zlayer("exec", "shop/db", "--", "psql", "-c", statement)
 
-    def type_advice(self, advice: str, **values: str) -> None:
-        """Run the last command in a piece of advice. `values`: for its placeholders."""
+    def type_advice(self, advice: str, **values: str) -> str:
+        """Run the last command in a piece of advice, and return its output. `values`: for its placeholders."""
         words = shlex.split(_COMMAND.findall(advice)[-1])[1:]
-        self.node.zlayer(*(values.get(word, word) for word in words))
+        return self.node.zlayer(*(values.get(word, word) for word in words)).stdout
 
     def set_mode(self, service: str, mode: str) -> None:
         """Change how the replica of `web` or `api` behaves: see program.py."""
@@ -160,19 +161,19 @@ class Shop:
 
     @contextlib.contextmanager
     def visitors(self) -> Iterator[None]:
-        """Request each of `paths` about ten times a second, also while requests wait."""
+        """Request each of `paths` about ten times a second, also while requests wait, from several addresses."""
         has_ended = threading.Event()
 
-        def visit() -> None:
+        def visit(source: str) -> None:
             while not has_ended.wait(VISITORS / 10):
                 for path in list(self.paths):
                     try:
-                        status = self.node.ask(path, timeout_s=1.5).status
+                        status = self.node.ask(path, host=self.host, timeout_s=1.5, source=source).status
                     except (OSError, http.client.HTTPException):
                         status = None
                     self.answers.append((path, status))
 
-        threads = [threading.Thread(target=visit) for _ in range(VISITORS)]
+        threads = [threading.Thread(target=visit, args=(f"127.0.0.{10 + number}",)) for number in range(VISITORS)]
         for thread in threads:
             thread.start()
         try:

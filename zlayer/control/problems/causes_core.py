@@ -1,7 +1,7 @@
 """Links each problem to its cause, so that one cause is one line of `status` and one notification. Pure.
 
 Invariants: `part_of` names a listed problem that is not part of another one, and no problem is lost but a failing
-path that another problem explains.
+or slow path that another problem explains.
 """
 
 import math
@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from zlayer.control.diagnosis.causes_core import Causes, may_follow
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.history_core import view_of
-from zlayer.control.problems.kinds_core import FAILING_PATH, Problem, problem_id, without_output
+from zlayer.control.problems.kinds_core import FAILING_PATH, SLOW_PATH, Problem, problem_id, without_output
 from zlayer.control.problems.services_core import explain_exit
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.diagnosis.advice_core import advise
 
 # Kinds of problems that an outage of something else can cause
-_EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job", FAILING_PATH)
+_EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job", FAILING_PATH, SLOW_PATH)
 _RUN_BEFORE_S = 600.0  # a run is suspected of a lock if it has begun so shortly before the first failed request
 _MARGIN_S = 15.0  # nodes count the results of requests at intervals
 
@@ -58,9 +58,13 @@ def link_causes(problems: Mapping[str, Problem], status: ClusterStatus, now: flo
 
 
 def _without_explained_paths(problems: Mapping[str, Problem]) -> Mapping[str, Problem]:
-    """A failing path says nothing new in a deployment that has an error, or a path that a deploy has broken."""
+    """A failing or slow path says nothing new in a deployment that has an error, or a path that a deploy has broken."""
     explained = {one.deployment for one in problems.values() if one.severity == "error" or one.kind == "path"}
-    return {key: one for key, one in problems.items() if one.kind != FAILING_PATH or one.deployment not in explained}
+    return {
+        key: one
+        for key, one in problems.items()
+        if one.kind not in (FAILING_PATH, SLOW_PATH) or one.deployment not in explained
+    }
 
 
 def _join_drained(problems: Mapping[str, Problem]) -> dict[str, Problem]:

@@ -5,7 +5,15 @@ from itertools import chain
 
 import msgspec
 
-from zlayer.control.problems import backups_core, certificates_core, jobs_core, nodes_core, paths_core, services_core
+from zlayer.control.problems import (
+    backups_core,
+    certificates_core,
+    jobs_core,
+    nodes_core,
+    paths_core,
+    services_core,
+    visitors_core,
+)
 from zlayer.control.problems.causes_core import link_causes
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Observation, Problem, Undecided, problem_id
@@ -36,6 +44,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     services_core.find_failing_requests,
     paths_core.find_broken_paths,
     paths_core.find_failing_paths,
+    visitors_core.find_turned_away,
     services_core.find_repeated_kills,
     services_core.find_failing_dns,
     nodes_core.find_full_volumes,

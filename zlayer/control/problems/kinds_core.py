@@ -14,6 +14,9 @@ from zlayer.model.problems import Severity
 _OUTPUT = re.compile(r"( exited with code -?\d+): .*", re.DOTALL)
 _MAX_CAUSE = 300
 FAILING_PATH = "failing-path"
+SLOW_PATH = "slow-path"
+RATE_LIMIT = "rate-limit"
+REMOVED_HOST = "removed-host"
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -48,6 +51,9 @@ KINDS: Mapping[str, Kind] = {
     ),
     # The delay outlasts the seconds in which a lost database still counts as ready
     "path": Kind("{} no longer runs", "requests_after_s", "service_absent_s", is_repeated=False),
+    # Their end is no message: it may only mean that the visitors stay away
+    RATE_LIMIT: Kind("", "requests_after_s", "degraded_after_s", is_repeated=False),
+    REMOVED_HOST: Kind("", "requests_after_s", "degraded_after_s", is_repeated=False),
     "restarts": Kind("{} is no longer restarted", has_good=True),
     "volume": Kind("the volumes of {} have space again", absent="service_absent_s"),
     "dns": Kind("the DNS records of {} are written again", "degraded_after_s"),

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 
 from zlayer.control.diagnosis.needs_core import Needs
-from zlayer.control.problems.kinds_core import FAILING_PATH
+from zlayer.control.problems.kinds_core import FAILING_PATH, RATE_LIMIT, REMOVED_HOST, SLOW_PATH
 from zlayer.model.deployment import Deployment
 from zlayer.model.history import Outage, PathHistory
 from zlayer.model.problems import DOWNTIME, ProblemView
@@ -11,7 +11,8 @@ from zlayer.model.problems import DOWNTIME, ProblemView
 # A problem is noticed some time after the first failed request, and an app needs some time to connect again
 MARGIN_S = 60.0
 _MOMENTS = ("failover", DOWNTIME)  # these stay listed for a while after they have happened
-_INTERRUPTIONS = ("failover", "restarts", "node", FAILING_PATH)  # warnings that visitors may notice
+# Warnings that visitors may notice
+_INTERRUPTIONS = ("failover", "restarts", "node", FAILING_PATH, SLOW_PATH, RATE_LIMIT, REMOVED_HOST)
 
 
 def select_outages(

@@ -7,14 +7,15 @@ from zlayer.model.problems import ProblemView, name_cause_first
 from zlayer.model.why import WhyFact
 
 NEEDS = "needs"  # the name of the fact about a needed service
-_NAMES = {"check": "machine", "no-backup": "backup", "failing-path": "path"}
+_NAMES = {"check": "machine", "no-backup": "backup", "failing-path": "path", "slow-path": "path"}
+_OF_VISITORS = ("path", "rate-limit", "removed-host")  # names of the notes that visitors notice
 
 
 def with_problems(
     facts: Sequence[WhyFact], service: str, problems: Sequence[ProblemView], outage: Outage | None
 ) -> list[WhyFact]:
-    """Return the facts of DEPLOYMENT/SERVICE with those of its problems that no fact reports yet. A broken path comes
-    first, since it matters more than other notes."""
+    """Return the facts of DEPLOYMENT/SERVICE with those of its problems that no fact reports yet. What visitors notice
+    comes first, since it matters more than other notes."""
     reported = {fact.name for fact in facts if fact.state != "ok"}
     added = [
         _fact(problem, service, has_outage=outage is not None)
@@ -22,7 +23,8 @@ def with_problems(
         if service.lower() in map(str.lower, problem.services)
         if not (problem.condition or problem.kind in reported or (outage is not None and problem.id == outage.problem))
     ]
-    return [*(fact for fact in added if fact.name == "path"), *facts, *(fact for fact in added if fact.name != "path")]
+    first = [fact for fact in added if fact.name in _OF_VISITORS]
+    return [*first, *facts, *(fact for fact in added if fact not in first)]
 
 
 def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
@@ -34,7 +36,7 @@ def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
     # A lost node that the service still needs is a condition of its replica
     if (problem.severity == "error" and problem.kind != "node") or problem.kind == "job":
         return WhyFact(name=name, state="wrong", text=text, cause=text, fix=fix)
-    return WhyFact(name=name, state="note", text=text, cause=text if name == "path" else "", fix=fix)
+    return WhyFact(name=name, state="note", text=text, cause=text if name in _OF_VISITORS else "", fix=fix)
 
 
 def describe_outage(outage: Outage, service: str, worst: WhyFact, *, may_follow: bool, is_waiting: bool) -> WhyFact:

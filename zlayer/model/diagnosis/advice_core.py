@@ -212,6 +212,11 @@ KINDS: Mapping[str, Kind] = {
     "too-many-requests": Kind("requests", "wrong", "zlayer scale {p.service} {p.count}", may_follow=True),
     "blocked-by-run": Kind("requests", "wrong", "if that run locks the database: zlayer job cancel {p.subject}"),
     "path-broken": Kind("path", "note", "zlayer rollout undo {p.deployment} --to {p.count}", may_follow=True),
+    "slow-path": Kind(
+        "path", "note", "to see where the time goes: zlayer proxy slow --endpoint {p.service}", may_follow=True
+    ),
+    "rate-limit": Kind("rate-limit", "note", "raise `limits.rate` of {p.name}, then: {p.deploy}"),
+    "removed-host": Kind("removed-host", "note", "add {p.other} to `host` of {p.name} again, then: {p.deploy}"),
 }
 _LATER_KIND = Kind("", "wrong")
 

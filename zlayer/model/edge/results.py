@@ -28,3 +28,14 @@ class FailingPath(msgspec.Struct, frozen=True):
     failed_before: int = 0  # errors with the revisions before, if the path has not worked with those either
     # Errors since the last good answer. Such a report has no other counts, and also concerns a proven revision
     failed_in_row: int = 0
+
+
+class TurnedAway(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Visitors of a service who get nothing from it, although no request has a status 5xx."""
+
+    kind: str  # rate-limit, removed-host or slow-path; later releases may add others
+    service: str  # DEPLOYMENT/SERVICE, the deployment in lower case
+    name: str = ""  # the host, or the path as in `FailingPath`
+    count: int = 0  # the refused clients; the recent requests for the host; the abandoned requests
+    total: int = 0  # all clients; the requests before the host was removed; all recent requests for the path
+    wait_s: float = 0.0  # how long the last client waited for the path

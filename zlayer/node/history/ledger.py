@@ -14,7 +14,8 @@ import msgspec
 
 from zlayer.base.series_file import WEEK_S
 from zlayer.errors import HostError
-from zlayer.model.edge.results import FailingPath
+from zlayer.model.edge.results import FailingPath, TurnedAway
+from zlayer.model.edge.routing import Listener
 from zlayer.model.orders import DeploymentVersion
 from zlayer.node.history.breaks_core import MAX_TRIALS, Trial, Trials, keep_frequent
 from zlayer.node.history.file import HistoryFile, open_history
@@ -45,6 +46,7 @@ from zlayer.node.history.sums_core import (
     sum_minute,
     sum_period,
 )
+from zlayer.node.history.visitors_core import Audience
 
 log = logging.getLogger(__name__)
 
@@ -77,6 +79,7 @@ class Ledger:
         self._earlier_paths: dict[str, Paths] = {}  # what the file had for those 5 minutes before
         self._recent: deque[tuple[float, Mapping[str, Sums]]] = deque()  # the last samples with their lengths
         self._is_failing = False
+        self._audience = Audience(self._has_worked)
 
     @property
     def cursor(self) -> Cursor | None:
@@ -95,6 +98,7 @@ class Ledger:
                 by_series.pop(series, None)
             with contextlib.suppress(OSError):
                 ring_path(self._folder, series).unlink()
+        self._audience.set_revisions({series: version.revision for series, version in versions.items()}, gone)
         if gone:
             self._recent.clear()
 
@@ -130,6 +134,19 @@ class Ledger:
         if reading is not None:
             self._state.cursor = reading.cursor
             self._count_paths(reading, at)
+            self._audience.add(reading.visits, reading.unrouted, at)
+
+    def set_listeners(self, listeners: Sequence[Listener], at: float) -> None:
+        """Set what the proxy serves."""
+        self._audience.set_listeners(listeners, at)
+
+    def turned_away(self, at: float) -> Iterator[TurnedAway]:
+        """Yield the visitors who get nothing from a service, although it has no errors."""
+        return self._audience.report(at)
+
+    def _has_worked(self, series: str, path: str) -> bool:
+        trial = self._state.trials.get(series, {}).get(path)
+        return trial is not None and bool(trial.answered_in or trial.worked_in)
 
     def _count_paths(self, reading: Reading, at: float) -> None:
         trials = self._state.trials

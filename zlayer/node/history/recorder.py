@@ -10,6 +10,7 @@ import math
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
@@ -20,7 +21,7 @@ from zlayer.base.clock import Clock, wall_step_s
 from zlayer.errors import HostError
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.edge.proxy import TrafficSeries
-from zlayer.model.edge.results import FailingPath
+from zlayer.model.edge.results import FailingPath, TurnedAway
 from zlayer.model.machine import MachineHistory, MachineUsage
 from zlayer.model.node import AllocationUsage
 from zlayer.model.orders import DeploymentVersion, NodeOrders
@@ -70,6 +71,7 @@ class HistoryRecorder:
         self._is_first = True
         self._is_closing = False
         self.failing_paths: tuple[FailingPath, ...] = ()
+        self.turned_away: tuple[TurnedAway, ...] = ()
         # When an earlier process last wrote, at most a minute before its end
         self.earlier_at = max(written_at(folder / FILE_NAME), written_at(ring_path(folder, MACHINE))) or None
 
@@ -152,7 +154,9 @@ class HistoryRecorder:
         source = None
         if plane.counters is not None and plane.routing_revision and orders is not None:
             series = {slot: f"{names[0].lower()}/{names[1]}" for names, slot in plane.endpoint_slots.items()}
-            source = Source(plane.counters, plane.watcher.recorder, series, plane.watcher.backend_revision)
+            source = Source(
+                plane.counters, plane.watcher.recorder, series, plane.watcher.backend_revision, plane.listeners
+            )
         await self._in_thread(lambda: self._record(orders, source, sums, wall, length_s))
 
     # -- in the thread ---------------------------------------------------------------------------------------------
@@ -183,6 +187,9 @@ class HistoryRecorder:
             ledger.add(wall - MINUTE_S, 0.0, [part for part in sums if part[0] == MACHINE], None)
         middle = wall - min(length_s, EVERY_S) / 2
         ledger.add(middle, length_s, sums, self._read_proxy(source) if source is not None else None)
+        if source is not None:  # after the sample, which began with the former routing
+            ledger.set_listeners(source.listeners, middle)
+        self.turned_away = tuple(islice(ledger.turned_away(middle), MAX_REPORTED))
         if self._is_closing or start_of(wall + _EARLY_S, MINUTE_S) > middle:
             ledger.store()
         broken = sorted(ledger.failing_paths(), key=lambda path: not path.worked_in)

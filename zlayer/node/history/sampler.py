@@ -1,6 +1,7 @@
 """Reads what the proxy has served since the last reading: exact counts, and a bounded sample of the requests."""
 
 import random
+import socket
 import struct
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -11,19 +12,23 @@ from typing import NamedTuple
 
 import msgspec
 
+from zlayer.model.edge.routing import Listener
 from zlayer.node.dataplane import layout
 from zlayer.node.dataplane.counters import Counters
 from zlayer.node.dataplane.recorder import METHODS, Recorder
 from zlayer.node.history.breaks_core import is_evidence
 from zlayer.node.history.paths_core import NOT_FOUND, name_path
 from zlayer.node.history.sums_core import Sums
+from zlayer.node.history.visitors_core import Refusal, Visit
 
 SCANNED_RECORDS = 4096  # in one reading; sorting a record by endpoint and result costs a tenth of decoding it
 DECODED_RECORDS = 1000
+UNROUTED_RECORDS = 100
+_HOST_BYTES = 40  # a record cuts a longer host (ZL_EXCHANGE_HOST_BYTES)
 # Of struct zl_record: endpoint_key, backend_key, status, protocol, reason
 _GROUP = struct.Struct("<16xQQ84xH3xBB133x")
-# backend_key, end_us, status, target_bytes, method, protocol, reason, the three lengths, text
-_FIELDS = struct.Struct("<24xQ80xIHHBBxB2x3B3x124s")
+# backend_key, end_us, status, target_bytes, method, protocol, tls, reason, the three lengths, text
+_FIELDS = struct.Struct("<24xQ80xIHHBBBB2x3B3x124s")
 _NOT_HTTP = (layout.PROTOCOL_TCP, layout.PROTOCOL_UDP)
 _OF_THE_APP = (layout.REASON_NONE, layout.REASON_BAD_STATUS, layout.REASON_BAD_RESPONSE)
 _OF_APP_OR_OVERLOAD = (*_OF_THE_APP, layout.REASON_BACKEND_CLOSED, layout.REASON_BACKEND_TIMEOUT)
@@ -46,24 +51,7 @@ class Source(NamedTuple):
     recorder: Recorder | None
     series: Mapping[int, str]  # by the slot of each endpoint
     revision_of: Callable[[int], int]  # gets the key of a backend
-
-
-class Visit(NamedTuple):
-    """One request of the sample."""
-
-    series: str
-    path: str
-    status: int
-    took_us: int | None
-    weight: int  # the number of requests that it stands for
-    revision: int  # of the replica; 0: none, or not known
-    is_evidence: bool
-    is_maintenance: bool = False
-
-    @property
-    def is_error(self) -> bool:
-        """Whether the request failed."""
-        return self.status >= HTTPStatus.INTERNAL_SERVER_ERROR and not self.is_maintenance
+    listeners: Sequence[Listener] = ()
 
 
 class Reading(NamedTuple):
@@ -73,6 +61,7 @@ class Reading(NamedTuple):
     sums: list[tuple[str, Sums]]  # of each endpoint, with its series
     visits: list[Visit]  # by revision
     unread: list[tuple[str, int, bool]]  # requests for which no visit stands: series, number, whether they failed
+    unrouted: Sequence[Visit] = ()  # a sample of the requests that no endpoint serves
 
 
 class _Group(NamedTuple):
@@ -115,7 +104,8 @@ def read_proxy(source: Source, before: Cursor, now: float) -> Reading:
                 groups.append(_Group(series, members, total, is_error, key in shedding))
     counts = {**before.counts, **{slot: counts for slot, counts in present.items() if counts[1]}}
     unread = [(group.series, group.total, group.is_error) for group in groups if not group.records]
-    return Reading(Cursor(memory, now, records, counts, slots), sums, _sample(groups, source.revision_of), unread)
+    cursor, visits = Cursor(memory, now, records, counts, slots), _sample(groups, source.revision_of)
+    return Reading(cursor, sums, visits, unread, _sample_unrouted(by_result[0, False]))
 
 
 def _sort_records(raws: Sequence[bytes]) -> tuple[Mapping[tuple[int, bool], list[bytes]], set[int], Counter[int]]:
@@ -152,6 +142,13 @@ def _sample(groups: Sequence[_Group], revision_of: Callable[[int], int]) -> list
     return sorted(visits, key=attrgetter("revision"))
 
 
+def _sample_unrouted(raws: Sequence[bytes]) -> list[Visit]:
+    """`raws`: the requests without an endpoint. Among them are the redirects to HTTPS."""
+    unrouted = [raw for raw in raws if _GROUP.unpack(raw)[-1] == layout.REASON_NO_ROUTE]
+    chosen = random.Random(len(unrouted)).sample(unrouted, min(len(unrouted), UNROUTED_RECORDS))  # noqa: S311
+    return list(_decode(chosen, len(unrouted), "", lambda _: 0, ()))
+
+
 def _subtract(present: tuple[int, ...], before: tuple[int, ...] | None) -> tuple[int, ...]:
     """Return the key, and the counts since `before`. A slot starts at 0 again when it gets another endpoint."""
     if present == before or not present[1]:
@@ -168,10 +165,10 @@ def _decode(
     """Yield visits whose weights add up to `total`. `reasons`: the failures that count against a revision."""
     weight, heavier = divmod(total, len(raws) or 1)
     for index, raw in enumerate(raws):
-        backend, took_us, status, length, method, protocol, reason, client, host, kept, text = _FIELDS.unpack(raw)
+        backend, took_us, status, length, method, protocol, tls, reason, client, host, kept, text = _FIELDS.unpack(raw)
         target = text[client + host : client + host + kept]
         verb = METHODS[method] if 0 < method < len(METHODS) else "OTHER"
-        path = NOT_FOUND if status == HTTPStatus.NOT_FOUND else name_path(verb, target, is_cut=length > kept)
+        path = NOT_FOUND if series and status == HTTPStatus.NOT_FOUND else name_path(verb, target, is_cut=length > kept)
         is_timed = protocol != layout.PROTOCOL_WEBSOCKET and took_us != layout.RECORD_NEVER
         revision = revision_of(backend)
         is_judged = revision > 0 and reason in reasons and is_evidence(status, target)
@@ -184,4 +181,24 @@ def _decode(
             revision=revision,
             is_evidence=is_judged,
             is_maintenance=_is_maintenance(status, backend, reason),
+            client=_identify_client(text[:client]),
+            host=text[client : client + host] if host < _HOST_BYTES else b"",
+            is_tls=bool(tls),
+            refusal=_find_refusal(status, backend, reason),
         )
+
+
+def _identify_client(address: bytes) -> bytes:
+    """Return an IPv4 address, or the /64 network of an IPv6 address: the proxy's rate limit counts those."""
+    if b":" not in address or b"." in address:
+        return address
+    try:
+        return socket.inet_pton(socket.AF_INET6, address.decode())[:8]
+    except (OSError, ValueError):
+        return address
+
+
+def _find_refusal(status: int, backend: int, reason: int) -> Refusal:
+    if reason == layout.REASON_RATE_LIMITED:
+        return "limited"
+    return "abandoned" if reason == layout.REASON_CLIENT_GONE and backend and not status else ""

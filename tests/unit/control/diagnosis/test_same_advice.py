@@ -14,11 +14,11 @@ from zlayer.control.status.state_core import JOB_STATES, SERVICE_STATES
 from zlayer.control.status.why_core import explain_deployment, explain_service
 from zlayer.model.allocation import Answer
 from zlayer.model.api import CertificateView
-from zlayer.model.deployment import ImageSpec, Resources, Service, Volume
+from zlayer.model.deployment import ImageSpec, Rate, Resources, Service, Volume
 from zlayer.model.diagnosis.advice_core import KINDS
 from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
-from zlayer.model.edge.results import FailingPath
+from zlayer.model.edge.results import FailingPath, TurnedAway
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
@@ -103,6 +103,13 @@ def waiting_for_db() -> Shop:
         views={"web": [prepared], "db": []},
         scales={"db": ScaleRecord(wanted=0, by="demand", reason="", at=2.0, wakes_to=1)},
     )
+
+
+def turning_away(kind: str, name: str = "") -> Shop:
+    (endpoint,) = WEB.endpoints
+    limited = replace(endpoint, limits=replace(endpoint.limits, rate=Rate(requests=1)))
+    report = TurnedAway(kind=kind, service="shop/web", name=name, count=12, total=14, wait_s=3.0)
+    return Shop(service(endpoints=(limited,))).report(turned_away=(report,))
 
 
 def blocked_by_run() -> Shop:
@@ -226,6 +233,9 @@ CASES: dict[str, tuple[Shop, str]] = {
         Shop(WEB).report(failing_paths=(FailingPath("shop/web", "GET /a", 2, 1, 20, 20),)),
         "zlayer rollout undo shop --to 1",
     ),
+    "slow-path": (turning_away("slow-path", "GET /a"), "zlayer proxy slow"),
+    "rate-limit": (turning_away("rate-limit"), "raise `limits.rate` of web, then: zlayer ship"),
+    "removed-host": (turning_away("removed-host", "www.test"), "add www.test to `host` of web"),
 }
 # Only `why` looks into the container or reads events. `status` has the advice of the failing check, or no problem
 INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreached"}
@@ -233,7 +243,7 @@ INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreac
 SUMMARIES = {"replicas-starting", "replicas-unready", "deploy-run-held", "deploy-run-open", "deploy-run-repeated"}
 # Found in the reports of all nodes, which do not decide a deploy
 OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken"}
-OF_THE_CLUSTER |= {"certificate-not-issued", "certificate-not-added"}
+OF_THE_CLUSTER |= {"slow-path", "rate-limit", "removed-host", "certificate-not-issued", "certificate-not-added"}
 
 
 def test_each_kind_has_a_case() -> None:

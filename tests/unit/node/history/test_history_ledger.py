@@ -20,8 +20,9 @@ from zlayer.node.history.breaks_core import MAX_TRIALS
 from zlayer.node.history.file import FILE_NAME, open_history
 from zlayer.node.history.ledger import Ledger
 from zlayer.node.history.paths_core import MAX_PATHS, name_path
-from zlayer.node.history.sampler import Cursor, Reading, Visit
+from zlayer.node.history.sampler import Cursor, Reading
 from zlayer.node.history.sums_core import DAY_S, Sums
+from zlayer.node.history.visitors_core import Visit
 
 START = 1_800_000_000.0  # a whole hour
 
