@@ -69,13 +69,14 @@ def _find_progress(
         is_new = all(_is_first_start(view, rollout) for view in replicas.unready)
         count = f"{len(replicas.unready)} of {len(live)} replicas"
         yield ("replicas-starting", f"is starting {count}") if is_new else ("replicas-unready", f"lacks {count}")
-    lacks_login = name in record.unset_logins or name in unset_passwords(record)
-    if lacks_login and live and not (replicas.frozen or replicas.asleep):  # only a running database can get it
-        yield "login-pending", "waits until its data has the login of this revision"
     if rollout.state == "rolled-back" and not is_untouched:
         yield "roll-back-ended", "has been rolled back"
     elif live and all(view.is_completed for view in live):
         yield "completed", "has completed"
+        return
+    lacks_login = name in record.unset_logins or name in unset_passwords(record)
+    if lacks_login and live and not (replicas.frozen or replicas.asleep):  # only a running database can get it
+        yield "login-pending", "waits until its data has the login of this revision"
 
 
 def _is_awaited(view: AllocationView, service: Service, rollout: RolloutRecord, scale: ScaleRecord | None) -> bool:
