@@ -26,7 +26,7 @@ DECODED_RECORDS = 1000
 UNROUTED_RECORDS = 100
 _HOST_BYTES = 40  # a record cuts a longer host (ZL_EXCHANGE_HOST_BYTES)
 # Of struct zl_record: endpoint_key, backend_key, status, protocol, reason
-_GROUP = struct.Struct("<16xQQ84xH3xBB133x")
+_GROUP = struct.Struct("<16xQQ84xH3xBxB132x")
 # backend_key, end_us, status, target_bytes, method, protocol, tls, reason, the three lengths, text
 _FIELDS = struct.Struct("<24xQ80xIHHBBBB2x3B3x124s")
 _NOT_HTTP = (layout.PROTOCOL_TCP, layout.PROTOCOL_UDP)

@@ -233,7 +233,8 @@ class _Visitors:
             yield from sorted(found, key=lambda report: -report.count)[:1]
 
     def _count_client(self, visit: Visit, now: float) -> None:
-        client = self._clients[visit.client] = self._clients.pop(visit.client, None) or _Client()
+        client = self._clients.pop(visit.client) if visit.client in self._clients else _Client()
+        self._clients[visit.client] = client
         client.seen_at = now
         if visit.refusal == "limited":
             client.limited.add(visit.weight, now)
