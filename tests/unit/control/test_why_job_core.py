@@ -25,7 +25,7 @@ def facts_of(service: Service, *runs: RunRecord, job: JobRecord | None = None) -
     spec = Deployment(name="shop", services={service.name: service})
     observed = ObservedDeployment(
         record=DeploymentRecord(spec=spec, revision=1, created_at=0.0, updated_at=0.0),
-        jobs={} if job is None else {service.name: job},
+        jobs={service.name: job or JobRecord(revision=1)},
         runs={service.name: runs},
     )
     survey = Survey(observed=observed, now=110.0, config=Config(), inspection=Inspection())
@@ -51,7 +51,7 @@ def test_a_job_is_explained_by_its_newest_run(state: RunState, message: str, sai
 
 
 def test_a_disabled_cron_names_the_command_that_enables_it() -> None:
-    facts = facts_of(CRON, job=JobRecord(is_enabled=False))
+    facts = facts_of(CRON, job=JobRecord(revision=1, is_enabled=False))
     assert (facts[0].state, facts[0].fix) == ("off", "zlayer cron enable shop/clean")
 
 
