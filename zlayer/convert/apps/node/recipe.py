@@ -8,7 +8,7 @@ from zlayer.convert.apps.findings import COPY, Recipe
 from zlayer.convert.apps.node.package_json import FILE, Package, is_workspace, list_local_packages
 from zlayer.convert.apps.node.tables import list_generators
 from zlayer.convert.apps.node.tools import Manager, name_images
-from zlayer.convert.apps.project import Project, check_plain
+from zlayer.convert.apps.project import Project, check_plain, find
 from zlayer.errors import InvalidError
 
 _CACHE = "/var/cache/packages"  # the builder keeps this folder between builds
@@ -27,6 +27,8 @@ _SKIPPED_HOOKS = {"husky": "HUSKY=0", "cypress": "CYPRESS_INSTALL_BINARY=0"}  # 
 _FOR_GIT = re.compile(r"[^&;]*(husky|git-hooks|lefthook|git config)[^&;]*")
 _INSTALLS = re.compile(r"\bnpm (.* )?(ci|i|install)\b|\byarn (install|&&)")
 _MIGRATES = re.compile(r"prisma (migrate|db push)|drizzle-kit (migrate|push)|db:migrate|migrate:latest|migration:run")
+_SERVER_BUILD = re.compile(r"build[:-](server|backend)|(server|backend)[:-]build")
+_COMPILES_SERVER = re.compile(rf"\b(esbuild|tsup|{_SERVER_BUILD.pattern})\b")
 _WITH_WEBPACK = ("react-scripts", "webpack", "@vue/cli-service")  # before 5, each hashes by MD4, which OpenSSL 3 lacks
 
 
@@ -134,7 +136,10 @@ def _write_build(project: Project, package: Package, manager: Manager, major: in
             words.insert(0, "PUBLIC_URL=/")
         if major > 16 and any(re.match(r"\D?[1-4]\.", versions.get(name, "")) for name in _WITH_WEBPACK):
             words.insert(0, "NODE_OPTIONS=--openssl-legacy-provider")
-        steps += [" ".join(words), "rm -rf node_modules/.cache"]
+        steps.append(" ".join(words))
+        if script := _find_server_build(project, package):
+            steps.append(f"{manager.run} {script}")
+        steps.append("rm -rf node_modules/.cache")
     lines = package.expand("\n".join(step for step in steps if not step.startswith("(cd ")))
     if step := _MIGRATES.search(lines):
         raise InvalidError(
@@ -145,3 +150,12 @@ def _write_build(project: Project, package: Package, manager: Manager, major: in
     if _INSTALLS.search(lines):  # with NODE_ENV=production, that installation would leave out the bundler
         steps.insert(0, "export npm_config_include=dev YARN_PRODUCTION=false")
     return tuple(steps)
+
+
+def _find_server_build(project: Project, package: Package) -> str:
+    """Return the script that makes the file that `start` runs, if the build script makes only the pages."""
+    started = find(r"\bnode (?:-\S+ )*(?:\./)?([\w./-]+)", package.expand("npm start"))
+    is_missing = started and not project.match(f"^{re.escape(started)}")
+    if not is_missing or _COMPILES_SERVER.search(package.expand(f"npm run {package.build_script}")):
+        return ""
+    return next(filter(_SERVER_BUILD.fullmatch, package.scripts), "")
