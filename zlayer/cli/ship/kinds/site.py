@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 from collections.abc import Collection, Iterator
+from itertools import filterfalse
 from pathlib import Path
 
 from zlayer.cli.images.folder_image import list_site
@@ -20,6 +21,7 @@ START_PAGES = (INDEX, "index.htm", FALLBACK_PAGE)  # each marks a folder as a si
 # Folders that site generators write, and delete before the next build
 _OUTPUTS = ("dist", "build", "out", "public", "_site", "site", "_build", ".output", "output")
 _CALLS_LOCALHOST = re.compile(rb"""(?<!href=)["'`](https?|wss?)://(localhost|127\.0\.0\.1):\d""")
+_TEST_FILE = re.compile(r"(^|[/._-])(tests?|spec|e2e)[/._-]")
 _SEARCHED_BYTES = 16 << 20
 _PROJECT_FILES = ("package.json", "composer.json", "Gemfile", "Trunk.toml")
 
@@ -53,7 +55,8 @@ def _check_site(site: Path) -> Iterator[str]:
     if (site / "vercel.json").is_file():
         yield f"warning: vercel.json has no effect. Try: write its headers and redirects in {FILE}"
     left_bytes = _SEARCHED_BYTES
-    for name in (entry.name for entry in list_site(site) if entry.name.endswith((".js", ".mjs", ".html"))):
+    names = (entry.name for entry in list_site(site) if entry.name.endswith((".js", ".mjs", ".html")))
+    for name in filterfalse(_TEST_FILE.search, names):
         with contextlib.suppress(OSError), (site / name).open("rb") as file:
             left_bytes -= len(content := file.read(left_bytes))
             if _CALLS_LOCALHOST.search(content):
