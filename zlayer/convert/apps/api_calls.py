@@ -3,8 +3,10 @@
 A path needs no second domain and no CORS, and a preview of the front end calls the preview of the API.
 """
 
+import posixpath
 import re
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import NamedTuple
 
 from zlayer.convert.apps.findings import OWN_URL, Runtime
@@ -24,7 +26,11 @@ _RELATIVE_CALL = (
 )
 _API_PREFIX = r"""["'`](/api)[/"'`]"""
 _LOCAL_URL = r"""^.*["'`](?:https?|wss?)://(?:localhost|127\.0\.0\.1):\d+.*"""
-_OF_BROWSERS = r"^(?!(.*/)?([\w.-]*(config|proxy)[\w.]*$|scripts/|server/))(?!(src/)?(app|pages)/api/)"
+_HOSTED_URL = r"""^.*["'`](?:https://)?([\w-]+\.(?:onrender\.com|up\.railway\.app|herokuapp\.com|fly\.dev))\b.*"""
+_BUILD_SCRIPT = re.compile(r"(scripts|tools)/.*|set-?env\.\w+")
+# The settings of build tools. Pages load files such as src/config.js, which often have the API's address
+_OF_TOOLS = r"([\w.-]+[.-]|(.*/)?(vite|vitest|webpack|next|vue)[\w.]*)config[\w.]*$|(.*/)?[\w.-]*[pP]roxy[\w.]*$"
+_OF_BROWSERS = rf"^(?!{_OF_TOOLS}|(.*/)?(scripts|server)/|(src/)?(app|pages)/api/)"
 _OWN_ROUTES = r"^(src/)?(app|pages|routes|server)/api/"
 
 
@@ -71,13 +77,9 @@ def connect(
     """Return the variables and paths. `address`: the API's inside the cluster. `examples`: the front end's values on a
     laptop. Raises InvalidError if the front end cannot be led to the API."""
     calls = find_api_calls(front)
-    if calls.local_file and not (calls.variables or calls.paths):
-        file = f"{front.folder}/{calls.local_file}".lstrip("/")
-        raise InvalidError(
-            f"{file} calls its API at localhost",
-            why="that is each visitor's own machine",
-            fix="let it call a path such as /api/…, or read the address from a variable such as VITE_API_URL",
-        )
+    calls = calls._replace(variables=tuple(name for name in calls.variables if _has_effect(front, front_runtime, name)))
+    if not (calls.variables or calls.paths):
+        _refuse_fixed_address(front, calls.local_file)
     has_sockets = "socket.io-client" in front_runtime.packages
     is_rewritten = bool(front.locate(r"rewrite.*\^\\?/api", "config")) and not api.locate(_API_PREFIX)
     # A call that only looks relative may get the variable's value as its base
@@ -105,16 +107,40 @@ def connect(
 
 def warn_of_local_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning if the pages call localhost. `known`: the variables that have a value."""
-    for file, line in project.search(_LOCAL_URL, _OF_BROWSERS):
+    for file, _ in islice(_search_calls(project, _LOCAL_URL, known), 1):
+        yield f"{file} may call localhost, which is each visitor's own machine. Try: read the address from a variable"
+
+
+def warn_of_hosted_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning if the pages call a server at another platform, although the project has their API."""
+    for file, line in islice(_search_calls(project, _HOSTED_URL, known), 1):
+        yield f"{file} may call {line[1]}, and not the new API. Try: read the address from a variable"
+
+
+def _search_calls(project: Project, pattern: str, known: Mapping[str, str]) -> Iterator[tuple[str, re.Match[str]]]:
+    """Yield the lines with a fixed address that is not just the default of a known variable, each with its file."""
+    for file, line in project.search(pattern, _OF_BROWSERS):
         before = project.code[file][max(0, line.start() - 100) : line.end()]  # the variable may precede the line
         if not any(name in before for name in known) and re.search(r"(?i)fetch|axios|url|api|socket|\bio\(", line[0]):
-            yield describe_local_call(f"{project.folder}/{file}".lstrip("/"))
-            return
+            yield posixpath.join(project.folder, file), line
 
 
-def describe_local_call(file: str) -> str:
-    """Return the warning about a file of a site that names localhost."""
-    return f"{file} may call localhost, which is each visitor's own machine. Try: read the address from a variable"
+def _has_effect(project: Project, runtime: Runtime, variable: str) -> bool:
+    """Return whether a variable reaches the pages. Angular apps have a script that writes it into their source, which
+    often only the settings of the former platform run."""
+    readers = {file for file, _ in project.search(rf"\benv\W+{variable}\b")}
+    unused = {one for one in readers if _BUILD_SCRIPT.fullmatch(one) and one.rpartition(".")[0] not in runtime.commands}
+    return not readers or readers != unused
+
+
+def _refuse_fixed_address(project: Project, local_file: str) -> None:
+    fix = "let it call a path such as /api/…, or read the address from a variable such as VITE_API_URL"
+    for file, line in project.search(_HOSTED_URL, _OF_BROWSERS):
+        what = f"{posixpath.join(project.folder, file)} calls its API at {line[1]}"
+        raise InvalidError(what, why="the new site would use that server and its data, and not the new API", fix=fix)
+    if local_file:
+        what = f"{posixpath.join(project.folder, local_file)} calls its API at localhost"
+        raise InvalidError(what, why="that is each visitor's own machine", fix=fix)
 
 
 def _find_path(project: Project, name: str, examples: Mapping[str, str]) -> str:

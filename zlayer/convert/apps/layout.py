@@ -16,6 +16,8 @@ from zlayer.errors import InvalidError, NotFoundError
 _MOBILE = re.compile(r'"(expo|react-native|electron|@tauri-apps/api|@nativescript/core)" *:')
 _PAGE_FOLDERS = re.compile(r"(?i)(front-?end|client|web|ui|www)/index\.html")
 _SERVES_FILES = r"express\.static|serveStatic|sendFile|StaticFiles|static_folder|send_from_directory|STATICFILES_DIRS"
+_SERVER_PACKAGES = frozenset({"express", "fastify", "hono", "koa", "elysia", "fastapi", "flask", "django"})
+_NO_COMMAND = "a server whose start command is unknown"
 
 # Gets what is sought, and the folders that may be it. Returns one of them, or raises InvalidError
 Choose = Callable[[str, Sequence[str]], str]
@@ -83,7 +85,23 @@ def find_layout(root: Project, marker: str, choose: Choose) -> Layout:
         why = "; ".join(f"{folder}: {reason}" for folder, reason in list(left_out.items())[:10])
         fix = f"name the folder of an app: zlayer ship {next(iter(left_out), 'FOLDER')}. Or write a Dockerfile"
         raise NotFoundError("there is nothing to ship", why=why, fix=fix)
-    return _assign_roles(parts, own, left_out, choose)
+    layout = _assign_roles(parts, own, left_out, choose)
+    _check_api(layout)
+    return layout
+
+
+def _check_api(layout: Layout) -> None:
+    """Stop if the front end would be shipped without the server that it calls."""
+    folder = next((folder for folder, why in layout.left_out.items() if why == _NO_COMMAND), "")
+    if not folder or layout.api is not None or layout.web is None or not layout.web.runtime.is_front_end:
+        return
+    calls = find_api_calls(layout.web.project)
+    if calls.variables or (calls.has_any and layout.web.runtime.site is not None):
+        raise InvalidError(
+            f"the command that starts the server in {folder} is unknown",
+            why="the front end calls an API",
+            fix=f"write `web: COMMAND` in a file called {folder}/Procfile",
+        )
 
 
 def _why_left_out(root: Project, folder: str) -> str:
@@ -168,8 +186,10 @@ def _read_folder(root: Project, folder: str, marker: str, own: Part | None) -> P
     except InvalidError as exc:
         if not is_optional:
             raise
-        return exc.what
+        return exc.what.removeprefix(f"{folder}: ")
     if part.runtime.site is None and not part.runtime.is_surely_an_app:
+        if not _SERVER_PACKAGES.isdisjoint(part.runtime.packages):
+            return _NO_COMMAND
         return "" if is_member else "nothing shows that it is a server"
     return part
 

@@ -6,11 +6,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlayer.convert.apps.api_calls import connect, warn_of_local_calls
+from zlayer.convert.apps.api_calls import connect, warn_of_hosted_calls, warn_of_local_calls
 from zlayer.convert.apps.detect import complete_app, read_examples
 from zlayer.convert.apps.findings import WEB, App, list_services
 from zlayer.convert.apps.layout import Layout, Part
 from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.required_values import check_public_values
 from zlayer.convert.apps.storage import ENGINES, Database
 from zlayer.convert.apps.values import Values
 from zlayer.convert.service_draft import service_name
@@ -53,9 +54,12 @@ def plan_apps(layout: Layout, read_values: Callable[[str], Values]) -> Plan:
     apps = []
     for part, services in zip(parts, _name_services(layout), strict=True):
         app = complete_app(part.project, part.marker, part.runtime, values[part.folder])
+        if not part.project.is_established:
+            check_public_values(part.project, app)
         if part.runtime.is_front_end:
             known = {**app.variables.env, **app.variables.args}
-            app = replace(app, warnings=(*app.warnings, *warn_of_local_calls(part.project, known)))
+            hosted = warn_of_hosted_calls(part.project, known) if api is not None else ()
+            app = replace(app, warnings=(*app.warnings, *warn_of_local_calls(part.project, known), *hosted))
         apps.append(PlannedApp(part.project, app, services, paths.get(part.folder, {})))
     return Plan(apps, _merge_databases(apps), _merge_secrets(apps), layout.left_out)
 

@@ -96,6 +96,18 @@ def test_only_the_front_end_and_its_api_are_public_and_each_app_has_only_its_var
     assert [line for line in read(shop, {}).remarks if "BOT_TOKEN" not in line and "PAYMENT_KEY" not in line] == []
 
 
+def site_with(**scripts: str) -> dict[str, str]:
+    return {"frontend/package.json": package("vite", scripts={"build": "vite build", **scripts})}
+
+
+def workspace_with(server: Mapping[str, str], **fields: object) -> dict[str, str]:
+    return {"package.json": package(workspaces=["*"], **fields)} | under("client", SITE) | under("server", server)
+
+
+HONO = {"package.json": package("hono"), "src/index.ts": "const app = new Hono()\nexport default app"}
+WRITES_ADDRESS = calling('get(settings.API_URL || "http://localhost:8000")') | {
+    "frontend/scripts/set-env.js": "write(process.env.API_URL)"
+}
 FINDINGS = [
     (
         calling('fetch(`${import.meta.env.VITE_API_URL || "http://localhost:8000"}/trucks`)'),
@@ -104,6 +116,8 @@ FINDINGS = [
     (calling('fetch("/api/trucks")'), "path: /api}"),
     (calling('fetch("/api/trucks")\nfetch("http://localhost:9000/maps")'), "frontend/src/main.js may call localhost"),
     (TWO | {"backend/cors.py": 'os.getenv("CORS_ORIGINS")'}, 'CORS_ORIGINS: "${URL:web}"'),
+    (calling('fetch("/api/trucks")\nfetch("https://shop.onrender.com/maps")'), "may call shop.onrender.com"),
+    (WRITES_ADDRESS | site_with(prebuild="node scripts/set-env.js"), "API_URL: /backend"),
     (SITE, "src/main.js may call localhost"),
     ({"index.html": "", "app.js": "fetch('http://localhost:3000/a')"}, "app.js may call localhost"),
     ({"index.html": "", "vercel.json": "{}"}, "vercel.json has no effect"),
@@ -142,6 +156,12 @@ FINDINGS = [
         },
         "(cd /app/packages/ui && ",
     ),
+    (
+        {"package.json": package("vite", scripts={"build": "vite build", "build:server": "tsc", "start": "node o/a"})},
+        "npm run build \\\n && npm run build:server",
+    ),
+    (workspace_with(HONO, packageManager="bun@1.2.4"), "api       bun src/index.ts"),
+    (workspace_with({"package.json": package("hono", "tsx"), "src/app.ts": "serve(app)"}), "api       tsx src/app.ts"),
     (BOT, "worker    node bot.js"),
     (BOT | {"Procfile": "web: node bot.js"}, "worker    node bot.js"),
     (BOT | {"alive.js": "http.createServer().listen(3000)"}, "two bots would answer"),
@@ -197,6 +217,14 @@ def test_a_finding_is_printed_or_written(shop: Path, files: dict[str, str], expe
 
 REFUSALS = [
     (calling('fetch("http://localhost:8000/trucks")'), "frontend/src/main.js calls its API at localhost"),
+    (calling('fetch("https://shop.up.railway.app/trucks")'), "calls its API at shop.up.railway.app"),
+    (calling("") | {"frontend/src/config.js": 'const API = "http://localhost:8000"'}, "config.js calls its API at"),
+    (WRITES_ADDRESS, "main.js calls its API at localhost"),
+    (workspace_with(HONO), "in a file called server/Procfile"),
+    (
+        workspace_with({"package.json": package("vite", "@tanstack/react-start", scripts={"start": "node a"})}),
+        "several folders may have the front end: client, server",
+    ),
     (TWO | under("admin", SITE), "several folders may have the front end: admin, frontend"),
     (SITE | {"backend/pom.xml": ""}, "backend is written in Java"),
     (SITE | {"vercel.json": "{}", "api/pay.js": ""}, "api/pay.js is a function for Vercel"),
@@ -213,6 +241,26 @@ def test_a_project_that_would_be_broken_stops_with_the_remedy(shop: Path, files:
     with pytest.raises(ZlayerError) as refused:
         read(shop, files, yes=True)
     assert expected in f"{refused.value} {refused.value.fix}"
+
+
+@pytest.mark.parametrize(
+    "module",
+    [
+        'const key = import.meta.env.VITE_KEY;\nif (!url || !key) {\n  throw new Error("missing");\n}',
+        "export const supabase = createClient(url, import.meta.env.VITE_KEY)",
+        "const config = {\n  apiKey: import.meta.env.VITE_KEY,\n};\nconst auth = getAuth(initializeApp(config));",
+    ],
+)
+def test_pages_that_would_stay_blank_without_a_variable_stop_until_it_has_a_value(shop: Path, module: str) -> None:
+    assert "not set   VITE_API_URL, VITE_KEY" in everything(read(shop, SITE | {"src/client.js": module}))
+    with pytest.raises(ZlayerError, match="VITE_KEY is not set") as refused:
+        read(shop, {"src/main.js": 'import {client} from "./client"'})
+    assert ".env.production" in refused.value.fix
+    assert "VITE_KEY: abc" in everything(read(shop, {".env.production": "VITE_KEY=abc"}, yes=True))
+
+
+def test_a_test_script_beside_finished_pages_may_call_localhost(shop: Path) -> None:
+    assert "localhost" not in everything(read(shop, {"index.html": "", "test-pages.mjs": "go('http://localhost:80')"}))
 
 
 @pytest.mark.usefixtures("terminal")

@@ -18,6 +18,7 @@ from zlayer.convert.apps.node.tools import choose_manager, find_major
 from zlayer.convert.apps.project import Project
 
 _VERSION = "NODE_VERSION"
+_ON_VITE = frozenset({"@tanstack/react-start", "@solidjs/start"})  # their servers render pages, and have no row
 # An app may import these although only another package, or the package.json of a folder, names them
 _IMPORTED = (
     r"""(?:from|require\() *["'](pg|postgres|mysql2|ioredis|redis|mongoose|mongodb|puppeteer)(?:/promise)?["']"""
@@ -41,6 +42,7 @@ def read(project: Project, declared: Declared) -> Runtime:
     start = find_start(project, declared, package, framework, manager.run, bot)
     listens = bool(project.locate(LISTENS))
     processes = run_as_bot(start.processes, has_port=listens or bool(framework.server)) if bot else start.processes
+    renders_pages = (framework.renders_pages and bool(framework.server)) or not _ON_VITE.isdisjoint(package.versions)
     runtime = Runtime(
         title=f"{framework.title} on Node.js {major} ({origin})",
         packages=packages,
@@ -52,7 +54,7 @@ def read(project: Project, declared: Declared) -> Runtime:
         storage=declared.storage,
         is_bundled=bool(package.build_script),
         has_web_framework=bool(framework.package),
-        is_front_end=bool(start.site) or (framework.renders_pages and bool(framework.server)),
+        is_front_end=bool(start.site) or renders_pages,
         is_bot=bool(bot),
         listens=listens,
         commands=package.expand("\n".join([*(one.command for one in processes.values()), *recipe.build])),

@@ -28,6 +28,7 @@ _DEVELOPMENT = re.compile(
     re.MULTILINE,
 )
 LISTENS = r"\.listen\(|\bserve\("
+_SERVED_BY_BUN = r"^export default (app\b|\{[^}]*\bfetch\b)"
 _OTHER_ADAPTER = r"""["'](@sveltejs/adapter-(?!node|static)\w+|@astrojs/(?:vercel|netlify|cloudflare))"""
 _STARTS_SERVER = r"\b(app|server)\.listen\(|\.listen\([ {]*(\d|port|PORT|process)|\bexpress\(\)"
 _HASHED_FOLDERS = {"vite": "assets", "astro": "_astro", "next": "_next/static"}  # by framework
@@ -132,9 +133,13 @@ def _list_commands(project: Project, package: Package, framework: Framework, run
             yield f"{run} {name}", FILE
     if package.build_script:
         yield framework.server, framework.package
-    main = project.locate(LISTENS, rf"^({re.escape(str(package.main))}|(src/)?(server|index|app|main)\.[cm]?[jt]s)$")
-    if main and (run == "bun run" or not main.endswith("ts")):
+    is_bun = run == "bun run"
+    files = rf"^({re.escape(str(package.main))}|(src/)?(server|index|app|main)\.[cm]?[jt]s)$"
+    main = project.locate(f"{LISTENS}|{_SERVED_BY_BUN}" if is_bun else LISTENS, files)
+    if main and (is_bun or not main.endswith("ts")):
         yield _run_file(main, run), main
+    elif main and "tsx" in package.versions and not framework.site:
+        yield f"tsx {check_plain(main, FILE)}", main
 
 
 def _find_main(project: Project, package: Package, bot: str) -> str:
