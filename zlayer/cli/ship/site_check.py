@@ -82,6 +82,8 @@ def _find_problem(channel: socket.socket, url: str) -> str:
             return f"does not answer: {exc}"
     if status == HTTPStatus.BAD_REQUEST:
         return f"answers 400; the app may not allow the host {parts.hostname}, as Django's ALLOWED_HOSTS"
+    if status == HTTPStatus.NOT_FOUND and parts.path.strip("/"):
+        return ""  # an API at /api has its routes below that path
     return f"answers {status}" if status > HTTPStatus.UNAUTHORIZED else ""  # 401: the site asks for a login
 
 

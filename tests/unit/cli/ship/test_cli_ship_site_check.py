@@ -51,7 +51,7 @@ def warnings(url: str, port: int, firewall: str = "", **fields: object) -> str:
     return "".join(site_warnings(SimpleNamespace(is_remote=False, get=lambda *_: node), [service]))
 
 
-@pytest.mark.parametrize("status", [200, 302, 401])
+@pytest.mark.parametrize("status", [200, 302, 401, 404])  # 404: the path is only a prefix
 def test_a_site_that_answers_has_no_warning(status: int) -> None:
     with serving() as port:
         assert warnings(f"http://shop.test/{status}", port) == ""
