@@ -59,12 +59,20 @@ class _AppServices:
         self._passes_arguments = app.runtime.own_image is None or app.runtime.own_image.passes_arguments
         anchor = self._prefix.replace("-", "_")
         self._image, self._env, self._volumes = f"{anchor}image", f"{anchor}env", f"{anchor}volumes"
+        needs_volumes = app.storage.volumes and "db" not in app.storage.databases
+        first = app.runtime.processes.get(self._first)
+        self._migrates_in_init = bool(needs_volumes or (first is not None and first.schedule))
+        # The field `release` keeps the image's ENTRYPOINT, so its job is written out if that ignores arguments
+        needs_job = RELEASE in app.runtime.processes and not (self._passes_arguments or self._migrates_in_init)
+        self._release_job = f"{planned.services[self._first]}-{RELEASE}" if needs_job else ""
 
     def write(self) -> dict[str, list[str]]:
         """Return the lines of each service."""
         names = self._planned.services
         services = {names[self._first]: [*self._write_first()]}
         services |= {names[name]: [*self._write_other(name)] for name in self._others}
+        if self._release_job:
+            services[self._release_job] = [*self._write_release_job()]
         if self._storage.media is not None:
             services["media"] = [*self._write_media(*self._storage.media)]
         return services
@@ -79,7 +87,7 @@ class _AppServices:
             return
         yield from self._write_process(self._first)
         yield from self._write_release()
-        yield f"env: &{self._env}" if self._others else "env:"
+        yield f"env: &{self._env}" if self._others or self._release_job else "env:"
         yield from self._write_variables()
         if unset := [name for name in self._variables.unset if not is_public(self._runtime, name)]:
             yield f"  # The app may need these variables. To set one, type: zlayer env set {self._deployment} NAME"
@@ -110,20 +118,29 @@ class _AppServices:
 
     def _write_other(self, name: str) -> Iterator[str]:
         process, first = self._runtime.processes[name], self._runtime.processes[self._first]
-        yield f"image: *{self._image}"
-        if self._passes_arguments:
-            yield f"command: {to_flow_style({'args': self._split(process.command)})}"
-        else:
-            command = to_flow_style({"entrypoint": self._split(process.command), "args": []})
-            yield f"command: {command}  # the image's ENTRYPOINT would start the web server"
+        yield from (f"image: *{self._image}", self._write_command(process.command))
         yield from self._write_process(name)
-        yield from [f"env: *{self._env}"] if self._may_repeat_by_alias() else ["env:", *self._write_variables()]
+        yield from self._repeat_variables()
         if self._storage.volumes:
             yield f"volumes: *{self._volumes}"
         if self._storage.volumes and not process.schedule:
             yield "backup: {}"
         if self._storage.has_sqlite and not (first.schedule or process.schedule):
             yield f"depends: [{{service: {quote_text(self._planned.services[self._first])}}}]  # which migrates"
+
+    def _write_release_job(self) -> Iterator[str]:
+        yield "rtype: job  # runs before each new version starts"
+        yield from (f"image: *{self._image}", self._write_command(self._runtime.processes[RELEASE].command))
+        yield from self._repeat_variables()
+
+    def _write_command(self, command: str) -> str:
+        if self._passes_arguments:
+            return f"command: {to_flow_style({'args': self._split(command)})}"
+        fields = to_flow_style({"entrypoint": self._split(command), "args": []})
+        return f"command: {fields}  # the image's ENTRYPOINT would start the web server"
+
+    def _repeat_variables(self) -> list[str]:
+        return [f"env: *{self._env}"] if self._may_repeat_by_alias() else ["env:", *self._write_variables()]
 
     def _write_media(self, path: str, folder: str) -> Iterator[str]:
         volume = next(self._describe_volume(one) for one in self._storage.volumes if f"{folder}/".startswith(f"{one}/"))
@@ -136,7 +153,7 @@ class _AppServices:
 
     def _write_image(self) -> Iterator[str]:
         runtime, args = self._runtime, self._variables.args
-        yield f"image: &{self._image}" if self._others or self._storage.media else "image:"
+        yield f"image: &{self._image}" if self._others or self._release_job or self._storage.media else "image:"
         context, file = (
             locate_build(self._planned.project) if runtime.own_image is None else ("", runtime.own_image.file)
         )
@@ -184,13 +201,11 @@ class _AppServices:
         if (release := self._runtime.processes.get(RELEASE)) is None:
             return
         command = to_flow_style(self._split(release.command))
-        needs_volumes = self._storage.volumes and "db" not in self._storage.databases
-        if self._runtime.processes[self._first].schedule or needs_volumes:
+        if self._migrates_in_init:
             yield "init:  # in place of `release`, which has no volumes"
             yield f"  steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]"
-        elif not self._passes_arguments:
-            yield "init:  # in place of `release`, for which the image's ENTRYPOINT would start the web server"
-            yield f"  steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]"
+        elif self._release_job:
+            yield f"depends: [{to_flow_style({'service': self._release_job, 'condition': 'completed'})}]"
         else:
             yield f"release: {command}  # before each new version starts"
 

@@ -328,10 +328,13 @@ def test_rails_gets_its_worker_data_and_keys(shop: Path) -> None:
 
 @pytest.mark.usefixtures("terminal")
 @pytest.mark.parametrize("entrypoint", ['["/rails/start.sh"]', "bin/rails server", '["bin/rails", "server"]'])
-def test_a_worker_does_not_run_the_web_command_through_the_entrypoint(shop: Path, entrypoint: str) -> None:
+def test_no_worker_or_release_runs_the_web_command_through_the_entrypoint(shop: Path, entrypoint: str) -> None:
     files = {"Dockerfile": f"{RAILS['Dockerfile']}ENTRYPOINT {entrypoint}\n", "start.sh": "exec bin/rails server\n"}
     services = read(shop, RAILS | files).parse().services
-    assert (services["worker"].command.entrypoint, "web-release" in services) == (("bundle", "exec", "sidekiq"), False)
+    assert services["worker"].command.entrypoint == ("bundle", "exec", "sidekiq")
+    assert services["web-release"].command.entrypoint == ("bin/rails", "db:prepare")  # the guide for moving runs it
+    waits = {name: {one.service for one in services[name].depends} for name in ("web", "web-release")}
+    assert ("web-release" in waits["web"], "db" in waits["web-release"]) == (True, True)
 
 
 @pytest.mark.usefixtures("terminal")
