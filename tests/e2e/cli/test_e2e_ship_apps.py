@@ -186,6 +186,7 @@ def test_a_preview_of_a_front_end_calls_the_preview_of_its_api(server: AppServer
     folder = write_app(tmp_path / "fleet", SITE | under("backend", API))
     server.type(folder, "ship", "--host", "fleet.example.com")
     add_environments(folder)
+    server.type(folder, "ship")
     edit(folder / "backend/main.py", VERSION, "version-two")
     server.type(folder, "ship", "--preview", "cart")
     for host, version in (("fleet.example.com", VERSION), ("cart.fleet.example.net", "version-two")):
