@@ -1,6 +1,7 @@
 """Builds an image with a program of this machine."""
 
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -49,6 +50,8 @@ from zlayer.model.builds import ignore_files
 from zlayer.model.platform import parse_platform, this_platform
 
 SHOWN_LINES = 20
+# After the error, BuildKit quotes the failed step. All lines of a long one would leave no room for the error
+_QUOTED_STEP = re.compile(rb"(?m)^( *\d+ \| >>> .*\n)(?: *\d+ \| >>> .*\n)+")
 
 
 class BuiltImage(Protocol):
@@ -233,7 +236,7 @@ class _ReadableImage:
 def print_last_lines(program: str, output: bytes) -> None:
     """Print the end of a program's output."""
     click.echo(f"  the last lines of {program}:", err=True)
-    for line in last_lines(output, SHOWN_LINES):
+    for line in last_lines(_QUOTED_STEP.sub(rb"\1", output), SHOWN_LINES):
         click.echo(f"  | {printable(line)}", err=True)
 
 

@@ -45,7 +45,8 @@ def complete_app(project: Project, marker: str, runtime: Runtime, values: Values
     kept = {name: one for name, one in data.storage.databases.items() if name not in variables.replaced_databases}
     if runtime.site is None:
         check_databases(project, runtime, variables, values.deployment)
-        variables = replace(variables, stand_ins=choose_stand_ins(runtime, variables, reads.wanted, examples))
+        stand_ins = choose_stand_ins(project, runtime, variables, reads.wanted, examples)
+        variables = replace(variables, stand_ins=stand_ins)
     storage = replace(data.storage, databases=kept)
     runtime = _with_push(project, runtime, storage)
     warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, storage), *variables.warnings)

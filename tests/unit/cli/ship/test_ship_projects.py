@@ -11,6 +11,7 @@ from rig.cli.source_apps import API, BOT, DJANGO, DRIZZLE, HELLO, LARAVEL, RAILS
 
 from zlayer.cli.ship.apps import first_ship
 from zlayer.cli.ship.build_core import advise_on_database, advise_on_machine
+from zlayer.cli.ship.builders import print_last_lines
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
@@ -352,3 +353,17 @@ def test_a_build_that_needs_the_database_or_crashes_in_qemu_gets_its_remedy() ->
     assert "force-dynamic" in advise_on_database(line + b"Error: getaddrinfo ENOTFOUND unset-during-build.invalid")
     crash = b"qemu: uncaught target signal 11 (Segmentation fault)"
     assert "Rosetta" in advise_on_machine(None, crash, ("linux/amd64", "linux/arm64"), is_mac=True)
+
+
+@pytest.mark.parametrize("file", [".env.example", ".env"])
+def test_no_stand_in_replaces_the_default_of_a_setting(shop: Path, file: str) -> None:
+    code = 'LEVEL = os.getenv("LOG_LEVEL", "INFO")\nSENDER = os.getenv("SENDER", "")\n'
+    source = read(shop, DJANGO | {"gallery/extra.py": code, file: "LOG_LEVEL=INFO\nSENDER=shop\n"}, yes=True)
+    dockerfile = source.files[shop / "zlayer.Dockerfile"]
+    assert ("LOG_LEVEL" in dockerfile, "SENDER=unset-during-build" in dockerfile) == (False, True)
+
+
+def test_the_error_of_a_build_is_shown_although_docker_quotes_a_long_step(capsys: pytest.CaptureFixture[str]) -> None:
+    step = "".join(f"  {number} | >>>     A{number}=1 \\\n" for number in range(30, 70))
+    print_last_lines("docker", f"8.1 ValueError: Unknown level\n------\n{step}ERROR: failed to solve\n".encode())
+    assert "Unknown level" in capsys.readouterr().err
