@@ -9,7 +9,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.deployment import Placement, Service
 from zlayer.model.edge.cache import AskedPurge
-from zlayer.model.edge.results import FailingEndpoint, FailingPath
+from zlayer.model.edge.results import FailingEndpoint, FailingPath, TurnedAway
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import Editions
@@ -160,6 +160,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     is_arriving: bool = False  # the machine has just started or joined, and does not reach all other nodes yet
     failed_disk: str = ""  # why test writes have failed for 30 s; empty: they have not, or it runs an older version
     is_disk_suspect: bool = False  # the last test write has failed or is late, or the disk has failed
+    turned_away: tuple[TurnedAway, ...] = ()
 
     @property
     def shown(self) -> str:
