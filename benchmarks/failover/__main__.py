@@ -19,7 +19,7 @@ from typing import Any
 
 from histories.failover.real import real_world
 from histories.failover.rules import settle
-from histories.failover.steps import History
+from histories.failover.steps import History, Step
 from rig.data.row_client import Ack, longest_pause_s
 
 from benchmarks.failover.patroni import Patroni
@@ -31,9 +31,11 @@ CASES = {
     "partition": ("isolate", "primary"),
     "switchover": ("drain", "primary"),
     "standby-lost": ("power_off", "standby"),
+    "hung-disk": ("hang_disk", "primary"),
+    "snapshot": ("boot_site_snapshot", "primary"),  # all machines lose their power, and that one returns with old data
 }
 MACHINES = {"node-1", "node-2", "node-3"}
-RESUME_S = 180.0
+RESUME_S = 120.0  # after that, the fault is repaired
 
 
 class Zlayer:
@@ -42,7 +44,8 @@ class Zlayer:
     name = "zlayer"
 
     def __init__(self, stack: contextlib.ExitStack) -> None:
-        self.world = stack.enter_context(real_world(History("three servers", True, ()), NodeLimits()))
+        steps = tuple(Step(action) for action, _ in CASES.values())  # so the machines get the disks that these need
+        self.world = stack.enter_context(real_world(History("three servers", True, (steps,)), NodeLimits()))
         self.acks = self.world.acks
 
     def settle(self) -> dict[str, str]:
@@ -68,19 +71,27 @@ def measure_commit_ms(acks: list[Ack], seconds_s: float) -> float:
     return 1000 * statistics.median(ack.at - ack.sent_at for ack in acks[first:])
 
 
+def wait_for_writes(acks: list[Ack], clients: set[str], former: float | None) -> bool:
+    """Return whether all clients write within RESUME_S, to another PostgreSQL than `former`."""
+    since = time.monotonic()
+    while clients - {ack.client for ack in acks[-100:] if ack.sent_at > since and ack.server != former}:
+        if time.monotonic() > since + RESUME_S:
+            return False
+        time.sleep(0.5)
+    return True
+
+
 def measure(one: Zlayer | Patroni, roles: dict[str, str], case: str, rest_s: float) -> dict[str, Any]:
     """Cause a fault, wait for writes, and repair it. Updates `roles`."""
     action, role = CASES[case]
     commit_ms, name = measure_commit_ms(one.acks, rest_s), roles[role]
     begun_at, former = time.monotonic(), one.acks[-1].server if role == "primary" else None
     one.cause(action, name)
-    caused_at, others = time.monotonic(), MACHINES - {name}
-    while others - {ack.client for ack in one.acks[-100:] if ack.sent_at > caused_at and ack.server != former}:
-        assert time.monotonic() < begun_at + RESUME_S, f"{one.name} accepts no writes after {case}"
-        time.sleep(0.5)
+    others = MACHINES - {name}
+    has_resumed = wait_for_writes(one.acks, others, former)
     pause_s = max(longest_pause_s(one.acks, client, begun_at, time.monotonic()) for client in others)
     result = {"name": one.name, "case": case, "pause_s": pause_s, "commit_ms": commit_ms, "load": os.getloadavg()[0]}
-    result |= {"was_leader": roles.get("leader") == name}
+    result |= {"was_leader": roles.get("leader") == name, "has_resumed": has_resumed}
     roles |= one.settle()
     return result | {"lost": len({ack.row for ack in one.acks if ack.at > begun_at - rest_s} - one.read_rows())}
 
@@ -110,6 +121,8 @@ def main() -> None:
         pause_s, commit_ms = (statistics.median(one[key] for one in own) for key in ("pause_s", "commit_ms"))
         lost = sum(one["lost"] for one in own)
         print(f"{case:13}{name:8}{pause_s:5.1f} s without writes, {lost} rows lost, {commit_ms:.1f} ms for a commit")
+        if stuck := sum(not one["has_resumed"] for one in own):
+            print(f"{'':21}in {stuck} of {len(own)} rounds, writes resumed only after the repair")
     SCRATCH.mkdir(parents=True, exist_ok=True)
     (SCRATCH / "failover.json").write_text(json.dumps(results, indent=1))
 

@@ -15,12 +15,14 @@ from functools import partial
 from pathlib import Path
 
 from histories.failover.real import set_link
+from rig.block_disk import BlockDisk
 from rig.data.postgres import BINARIES
 from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
 from rig.namespaces import Namespaces, need
 
 REQUIREMENT = "patroni[etcd3,psycopg2-binary]==4.1.*"
 SETTLE_S = 300.0
+SNAPSHOT_AGE_S = 20.0  # as in the histories
 # The checks have haproxy's default timers
 HAPROXY = """\
 global
@@ -40,15 +42,29 @@ listen primary
 
 
 class _Machine:
-    def __init__(self, number: int, lan: Namespaces, space: Namespaces) -> None:
+    def __init__(self, number: int, lan: Namespaces, space: Namespaces, folder: Path) -> None:
         self.name, self.address, self.space = f"node-{number}", f"198.51.100.{number}", space
         self.processes: list[subprocess.Popen[bytes]] = []
+        self.data = folder / self.name
+        self.data.mkdir()
+        self.disk = BlockDisk(space, self.data.with_suffix(".disk"), self.data)
         link = f"ip link add lan0 type veth peer name port{number} netns {lan.pid}"
         _run(space, "sh", "-ec", f"{link}; ip addr add {self.address}/24 dev lan0; ip link set lan0 up")
         _run(lan, "ip", "link", "set", f"port{number}", "master", "lan", "up")
 
     def connect(self) -> tuple[socket.socket, Callable[[], bool]]:
         return self.space.connect("127.0.0.1", 5000, timeout_s=CONNECT_S), lambda: True
+
+    def send_signal(self, number: signal.Signals) -> None:
+        for pid in self.space.processes():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def power_off(self) -> None:
+        while self.space.processes():
+            self.send_signal(signal.SIGKILL)
+            while self.processes:
+                self.processes.pop().wait()
 
 
 class Patroni:
@@ -66,7 +82,11 @@ class Patroni:
         (folder / "haproxy.cfg").write_text(HAPROXY)
         lan, *spaces = (stack.enter_context(contextlib.closing(Namespaces())) for _ in range(4))
         _run(lan, "ip", "link", "add", "lan", "up", "type", "bridge")
-        self._machines = {f"node-{number}": _Machine(number, lan, space) for number, space in enumerate(spaces, 1)}
+        machines = [_Machine(number, lan, space, folder) for number, space in enumerate(spaces, 1)]
+        self._machines = {machine.name: machine for machine in machines}
+        for machine in machines:
+            stack.enter_context(machine.disk)
+            _run(machine.space, "chown", "postgres", str(machine.data))
         self.settle()
         self._sql(TABLE)
         rows = itertools.count(1)
@@ -75,11 +95,7 @@ class Patroni:
 
     def settle(self) -> dict[str, str]:
         """End the faults, wait for a synchronous standby, and return the machines by their roles."""
-        while self._cuts:
-            set_link(*self._cuts.pop(), is_cut=False)
-        for machine in self._machines.values():
-            if not machine.processes:
-                self._start(machine)
+        self._repair()
         deadline = time.monotonic() + SETTLE_S
         while time.monotonic() < deadline:
             with contextlib.suppress(subprocess.SubprocessError, KeyError):
@@ -94,20 +110,41 @@ class Patroni:
         machine = self._machines[name]
         if action == "drain":
             self._call("switchover", "-d", json.dumps({"leader": name}))
-            return
-        self._cuts = [(machine, other) for other in self._machines.values() if other is not machine]
-        for pair in self._cuts:
-            set_link(*pair, is_cut=True)
-        while action == "power_off" and (pids := machine.space.processes()):
-            for pid in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-            while machine.processes:
-                machine.processes.pop().wait()
+        elif action == "hang_disk":
+            machine.disk.hang()
+        elif action == "boot_site_snapshot":
+            self._boot_site_snapshot(machine)
+        else:
+            self._cuts = [(machine, other) for other in self._machines.values() if other is not machine]
+            for pair in self._cuts:
+                set_link(*pair, is_cut=True)
+            if action == "power_off":
+                machine.power_off()
 
     def read_rows(self) -> set[int]:
         """Return the primary's rows."""
         return set(map(int, self._sql("select n from written").split()))
+
+    def _repair(self) -> None:
+        while self._cuts:
+            set_link(*self._cuts.pop(), is_cut=False)
+        for machine in self._machines.values():
+            machine.disk.thaw()
+            if not machine.processes:
+                self._start(machine)
+
+    def _boot_site_snapshot(self, machine: _Machine) -> None:
+        folders = (str(machine.data), str(self._folder / "snapshot"))
+        machine.send_signal(signal.SIGSTOP)
+        _run(machine.space, "sh", "-ec", 'rm -rf "$1"; cp -a "$0" "$1"', *folders)
+        machine.send_signal(signal.SIGCONT)
+        time.sleep(SNAPSHOT_AGE_S)
+        for one in self._machines.values():
+            one.send_signal(signal.SIGSTOP)
+        for one in self._machines.values():
+            one.power_off()
+        _run(machine.space, "sh", "-ec", 'find "$0" -mindepth 1 -delete; cp -a "$1"/. "$0"', *folders)
+        self._repair()
 
     def _sql(self, text: str) -> str:
         login = "host=127.0.0.1 port=5000 user=postgres"
@@ -118,7 +155,7 @@ class Patroni:
         return _run(self._machines["node-3"].space, need("curl", "curl"), "-sf", "--noproxy", "*", url, *more)
 
     def _start(self, machine: _Machine) -> None:
-        own, address, machines = self._folder / machine.name, machine.address, self._machines.values()
+        own, address, machines = machine.data, machine.address, self._machines.values()
         users = {"superuser": {"username": "postgres"}, "replication": {"username": "copy"}}
         settings = {
             "scope": "shop",
@@ -130,7 +167,7 @@ class Patroni:
             "postgresql": {
                 "listen": f"{address}:5432",
                 "connect_address": f"{address}:5432",
-                "data_dir": str(own),
+                "data_dir": str(own / "db"),
                 "bin_dir": str(BINARIES),
                 "pgpass": f"{own}.pass",
                 "authentication": users,
@@ -140,7 +177,7 @@ class Patroni:
             },
         }
         own.with_suffix(".yml").write_text(json.dumps(settings))
-        etcd = [need("etcd", "etcd-server"), f"--name={machine.name}", f"--data-dir={own}.etcd"]
+        etcd = [need("etcd", "etcd-server"), f"--name={machine.name}", f"--data-dir={own}/etcd"]
         etcd += [f"--{option}-client-urls=http://{address}:2379" for option in ("listen", "advertise")]
         etcd += [f"--{option}-peer-urls=http://{address}:2380" for option in ("listen", "initial-advertise")]
         etcd += ["--initial-cluster=" + ",".join(f"{one.name}=http://{one.address}:2380" for one in machines)]

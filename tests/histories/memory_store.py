@@ -71,6 +71,12 @@ class MemoryStore:
             hub.publish(self._records.batches[-1:])
         return TxnResult(is_met, hub.published, responses)
 
+    async def return_to(self, values: dict[str, bytes]) -> None:
+        """Replace the contents. Unlike after a real snapshot, the revisions go on."""
+        items = self._records.items
+        changed = [Put(key, value) for key, value in values.items() if key not in items or items[key].value != value]
+        await self.txn((), (*changed, *map(Delete, sorted(items.keys() - values.keys()))))
+
     async def put(self, key: str, value: bytes, *, if_revision: int | None = None, lease: int = 0) -> bool:
         guards = () if if_revision is None else (unchanged(key, if_revision),)
         return (await self.txn(guards, (Put(key, value),))).succeeded

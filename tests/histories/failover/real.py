@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import socket
+import struct
 import subprocess
 import tempfile
 import threading
@@ -31,6 +32,12 @@ from zlayer.config import NodeLimits
 
 QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
 APP, SINGLETON = "100001", "100002"  # arguments of `sleep`, by which their processes are found
+_WALL_CLOCK = """
+import mmap, time
+with open("{}", "rb") as file:
+    ahead_s = memoryview(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)).cast("d")
+time.time = lambda real=time.time: real() + ahead_s[0]
+"""
 _LIMITS = """
 import msgspec, zlayer.daemon.lifecycle as lifecycle
 from zlayer.config import NodeLimits
@@ -71,6 +78,7 @@ class RealWorld(World):
         super().__init__(history, limits)
         self.machines = {machine.name: machine for machine in cluster.machines}
         self.image = write_postgres_image(folder / "image")
+        self.address = ""  # of the database, as apps reach it
         self._cluster, self._folder = cluster, folder
         self._cuts: set[frozenset[str]] = set()
         self._frozen: dict[str, set[int]] = {}
@@ -83,7 +91,8 @@ class RealWorld(World):
 
     def start(self, stack: contextlib.ExitStack) -> None:
         for machine in self.machines.values():
-            machine.preparation = _LIMITS.format(msgspec.structs.asdict(self.limits))
+            (clock := self._folder / f"{machine.name}.clock").write_bytes(struct.pack("d", 0))
+            machine.preparation = _WALL_CLOCK.format(clock) + _LIMITS.format(msgspec.structs.asdict(self.limits))
             if not self._actions.isdisjoint((*DISK_FAULTS, "hang_all_disks")):
                 machine.data.mkdir()
                 disk = BlockDisk(machine.space, self._folder / f"{machine.name}.disk", machine.data)
@@ -106,10 +115,10 @@ class RealWorld(World):
             server.zlayer("backup", "target", "add", "nas", str(self._folder / "nas"))
             server.zlayer("backup", "create", "shop/db")
         hosts = server.zlayer("exec", "shop/one", "--", "cat", "/etc/hosts").stdout.splitlines()
-        address = next(line.split()[0] for line in hosts if "db" in line.split())
+        self.address = next(line.split()[0] for line in hosts if "db" in line.split())
         rows, is_over = itertools.count(1), threading.Event()
         for name in self.names:
-            stack.enter_context(RowClient(name, partial(self._connect, name, address), rows, self.acks))
+            stack.enter_context(RowClient(name, partial(self._connect, name), rows, self.acks))
         watcher = threading.Thread(target=self._watch_singleton, args=(is_over,))
         watcher.start()
         for undo in (watcher.join, is_over.set, self._end_faults):
@@ -126,14 +135,14 @@ class RealWorld(World):
         db.setdefault("command", {"entrypoint": ["sh", "-c", START.replace("fsync=off", "fsync=on")]})
         return deployment("shop", db=db, one=sleeper(SINGLETON, placement={"singleton": True}), **apps)
 
-    def _connect(self, name: str, address: str) -> tuple[socket.socket, Callable[[], bool]]:
+    def _connect(self, name: str) -> tuple[socket.socket, Callable[[], bool]]:
         pid = next(iter(find_processes(self.machines[name], f"sleep {APP}")), 0)
         if not pid:
             raise ConnectionError("the app does not run")
         with contextlib.ExitStack() as stack:
             channel = stack.enter_context(Namespaces.socket(SimpleNamespace(pid=pid)))
             channel.settimeout(CONNECT_S)
-            channel.connect((address, 5432))
+            channel.connect((self.address, 5432))
             stack.pop_all()
         return channel, Path(f"/proc/{pid}/root").exists
 
@@ -288,15 +297,20 @@ class RealWorld(World):
         pids = {*machine.space.processes(), *machine.container_pids()}
         _signal(pids, signal.SIGSTOP)  # a provider copies the disk of one moment
         try:
-            machine.inside(
-                "sh", "-ec", 'rm -rf "$1"; cp -ax "$0" "$1"', str(machine.data), str(self._folder / "snapshot")
-            )
+            copy = self._folder / f"{name}.snapshot"
+            machine.inside("sh", "-ec", 'rm -rf "$1"; cp -ax "$0" "$1"', str(machine.data), str(copy))
         finally:
             _signal(pids, signal.SIGCONT)
 
     async def restore_snapshot(self, name: str) -> None:
         script = 'find "$0" -mindepth 1 -delete; cp -a "$1"/. "$0"'
-        self.machines[name].inside("sh", "-ec", script, str(self.machines[name].data), str(self._folder / "snapshot"))
+        machine = self.machines[name]
+        machine.inside("sh", "-ec", script, str(machine.data), str(self._folder / f"{name}.snapshot"))
+
+    async def jump_clock(self, name: str, seconds_s: float) -> None:
+        """Only the control process sees it: a machine's namespaces share the kernel's wall clock."""
+        with (self._folder / f"{name}.clock").open("r+b") as file:  # in place, because the file is mapped
+            file.write(struct.pack("d", seconds_s))
 
     async def drain(self, name: str) -> None:
         self.type("node", "drain", name, "--yes", "--timeout", "0s")

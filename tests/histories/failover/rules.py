@@ -19,6 +19,8 @@ RESET_SEEN_S = 3.0  # until its next check, the leader cannot know that a user h
 LOSSES = ("power_off", "isolate", "freeze")
 FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control", *DISK_FAULTS, "boot_snapshot", "flap")
 UNREPORTED_S = 60.0  # for so long, clients may be unable to write without a problem in `zlayer status`
+REPLICATION_LAG_S = 2.0
+JUMP_S = 3600.0
 HUNG_DISK_S = 60.0  # until writes resume with a synchronous standby
 
 
@@ -41,6 +43,7 @@ class World(abc.ABC):
         self.beats: list[Ack] = []  # moments at which the singleton ran; `client` is its machine
         self.thawed_at: list[float] = []
         self.snapshot_age_s = 20.0
+        self.erased: set[int] = set()  # rows that a return to snapshots has taken from every disk
 
     def now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -79,6 +82,34 @@ class World(abc.ABC):
 
     async def boot_site_snapshot(self, name: str) -> None:
         await self.boot_snapshot(name, with_all=True)
+
+    async def boot_all_snapshots(self, name: str) -> None:
+        """Return all machines to snapshots, of which that of `name` is the oldest."""
+        await self.take_snapshot(name)
+        await asyncio.sleep(self.snapshot_age_s)
+        copied_at = self.now()
+        for one in sorted({*self.names} - {name}):
+            await self.take_snapshot(one)
+        await asyncio.sleep(5)
+        for one in self.names:
+            await self.power_off(one)
+        self.erased |= {ack.row for ack in self.acks if ack.at > copied_at - REPLICATION_LAG_S}
+        for one in self.names:
+            await self.restore_snapshot(one)
+        await self.repair("")
+
+    @abc.abstractmethod
+    async def jump_clock(self, name: str, seconds_s: float) -> None:
+        """Change the machine's wall clock for the rest of the history."""
+
+    async def set_clock_ahead(self, name: str, seconds_s: float = JUMP_S) -> None:
+        """A running control process keeps its own steady time, so it also restarts with the wrong one."""
+        await self.jump_clock(name, seconds_s)
+        await asyncio.sleep(2 * self.limits.lease_s)
+        await self.restart_control(name)
+
+    async def set_clock_back(self, name: str) -> None:
+        await self.set_clock_ahead(name, -JUMP_S)
 
     async def hang_all_disks(self, name: str) -> None:
         for one in self.names:
@@ -301,7 +332,7 @@ async def settle(world: World, limit_s: float = SETTLE_S) -> tuple[Episode, set[
     while world.now() < deadline:
         since, before = world.now(), own
         await asyncio.sleep(world.limits.lease_s / 2)
-        acknowledged = {ack.row for ack in world.acks}
+        acknowledged = {ack.row for ack in world.acks} - world.erased
         standby, roles = await world.read_standby(), await world.find_roles()
         own = copied = None
         if roles and standby.get("state") == "streaming":

@@ -73,7 +73,9 @@ class SimulatedWorld(World):
         self._rows, self._change = itertools.count(1), 0
         self._reset_periods: set[str] = set()  # in which the user removed the setting
         self._routed: set[int] = set()  # the pids of primaries
-        self._restored, self._restored_at = "", 0.0  # the last machine that has got its snapshot
+        self._restored: set[str] = set()  # the machines that have got their snapshots
+        self._restored_at = 0.0
+        self._stored_at_snapshot: dict[str, bytes] = {}
         self._commands: list[asyncio.Task[object]] = []
 
     async def start(self, group: asyncio.TaskGroup) -> None:
@@ -135,8 +137,8 @@ class SimulatedWorld(World):
         elif able and self.now() > self._led_at + ELECTION_S:
             self._leader = named.holder if named and named.holder in able else self._chance.choice(able)
             await self.name_leader(self._leader)
-            self._elected_at = self.now()
-            self.server = Server(self._records, self.cache, self.machines, Style("files", False), [])
+            self._elected_at, ahead_s = self.now(), self.machines[self._leader].steady_ahead_s
+            self.server = Server(self._records, self.cache, self.machines, Style("files", False), [], ahead_s)
         for machine in self.machines.values():
             machine.is_cut = not (
                 self._leader and machine.fence and self._is_linked(machine, self.machines[self._leader])
@@ -178,7 +180,7 @@ class SimulatedWorld(World):
         health = machine.disk_health
         disk = {"full_disk": full, "failed_disk": health.why * health.has_failed, "is_disk_suspect": health.is_suspect}
         if (stats := self._find_stats(machine)) is None or replace(stats, **disk) != stats:
-            stats = NodeStats(node=machine.name, at=self._clock.now(), routing_revision=10**9, **disk)
+            stats = NodeStats(node=machine.name, at=machine.steady_time, routing_revision=10**9, **disk)
             await self.tables.stats.put(machine.name, stats)
         # An agent writes each step down before it takes it
         if not machine.is_up or machine.idle_at == self.cache.revision or machine.disk in ("hung", "slow"):
@@ -205,7 +207,7 @@ class SimulatedWorld(World):
         return stored is not None and replace(stored, hold="") == status
 
     def _obey(self, machine: Machine, wanted: Allocation) -> None:
-        replica, now = machine.replicas.get(wanted.id), self._clock.now()
+        replica, now = machine.replicas.get(wanted.id), machine.steady_time
         if replica is not None and wanted.desired == "stopped":
             if replica.status.phase != "stopped":
                 machine.stop(replica, "stopped")
@@ -308,7 +310,7 @@ class SimulatedWorld(World):
             self._outdated = self.cache.freeze()
         if record is None or not record.is_synchronous or record.period in self._reset_periods:
             return
-        if record.node == self._restored and self.now() < self._restored_at + LOOK_S:
+        if record.node in self._restored and self.now() < self._restored_at + LOOK_S:
             return
         folder = self.machines[record.node].folders.get((("shop-db-standby", "data"), ""))
         for machine, _, own in self.list_databases():
@@ -421,11 +423,17 @@ class SimulatedWorld(World):
     async def take_snapshot(self, name: str) -> None:
         self.snapshot_age_s = self._chance.choice((2.0, 5.0, 30.0))
         self.machines[name].take_snapshot()
+        self._stored_at_snapshot = {key: item.value for key, item in self._records.items.items()}
 
     async def restore_snapshot(self, name: str) -> None:
         self.machines[name].restore_snapshot()
-        self._restored, self._restored_at = name, self.now()
+        self._restored, self._restored_at = {*self._restored, name}, self.now()
+        if self._restored >= {*self.names[: self.servers]}:  # otherwise, another server has the newer state
+            await MemoryStore(self._records).return_to(self._stored_at_snapshot)
         await asyncio.sleep(self._chance.uniform(2, 25))
+
+    async def jump_clock(self, name: str, seconds_s: float) -> None:
+        self.machines[name].ahead_s += seconds_s
 
     async def drain(self, name: str) -> None:
         await self._type(lambda server: server.admission.drain_node(name, drained=True))

@@ -86,6 +86,8 @@ class Machine(Node):
         self.wants_control = True
         self.is_frozen = False
         self.boots = 1
+        self.ahead_s = 0.0  # by how much its wall clock is wrong
+        self.steady_ahead_s = 0.0  # the same, when its control process started
         self.disk = ""  # its fault: hung, broken or slow
         self.disk_health = disk_health_core.DiskHealth()
         self.answers_without_disk = False  # PostgreSQL may answer from memory while its disk hangs
@@ -102,6 +104,10 @@ class Machine(Node):
     @property
     def is_up(self) -> bool:
         return self.is_on and not self.is_frozen
+
+    @property
+    def steady_time(self) -> float:
+        return VirtualClock(self.steady_ahead_s).now()
 
     @property
     def can_flush(self) -> bool:
@@ -144,6 +150,7 @@ class Machine(Node):
         return [Running(key, one.service, one.status.pid) for key, one in self.replicas.items() if one.status.pid]
 
     def start_control(self) -> None:
+        self.steady_ahead_s = self.ahead_s
         self.fence = NodeFence(
             self.record, self._run_folder, CONFIG.nodes, lambda path: MemoryFence(path, self._files), self.list_running
         )
@@ -176,11 +183,11 @@ class Machine(Node):
                 self.stop(self.replicas[running.id], "cut-off")
 
     def stop(self, replica: Replica, cause: str) -> None:
-        now, self.idle_at = VirtualClock().now(), 0
+        now, self.idle_at = self.steady_time, 0
         if replica.folder is not None:
             own = self.database(replica.folder)
             if cause == "stopped" and own.standby is not None and len(own.standby.log) == len(own.log):
-                own.standby.shut_down_at = now
+                own.standby.shut_down_at = VirtualClock(self.ahead_s).now()
             own.standby, own.waiting = None, {}
         self.closed_at.pop(replica.status.pid, None)
         ended = ExitRecord(code=1, at=now, cause=cause)

@@ -27,8 +27,9 @@ ACTIONS = {  # name of the worlds' method: weight
 }
 # Of machines that are broken, but not dead. The last episode of a history has one of these
 DISK_FAULTS = ("hang_disk", "break_disk", "slow_disk")
-SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot")  # the second one: after all machines have lost their power
-BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap")
+SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot", "boot_all_snapshots")
+CLOCK_JUMPS = ("set_clock_ahead", "set_clock_back")
+BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap", *CLOCK_JUMPS)
 LONG = 1.5  # every deadline of fencing has passed
 
 
@@ -61,7 +62,7 @@ def make_history(seed: int) -> History:
     sizes = chance.choices((1, 2, 3, 5), k=3)
     episodes = tuple(tuple(draw(is_last=number == size - 1) for number in range(size)) for size in sizes)
     broken = (Step(chance.choice(BREAKAGES), chance.choice(ROLES)),)
-    if broken[0].action in DISK_FAULTS and chance.random() < 0.5:  # a further step meets the broken disk
+    if broken[0].action in (*DISK_FAULTS, *CLOCK_JUMPS) and chance.random() < 0.5:  # a further step meets the fault
         broken = (broken[0]._replace(pause=round(chance.uniform(0, 0.6), 3)), draw(is_last=True))
     episodes += (broken,)
     return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes)

@@ -16,11 +16,12 @@ from zlayer.control.dispatch.unready_core import keeps_requests
 from zlayer.control.nodes.cluster_nodes_core import MESH_FIX
 from zlayer.control.replicas.readiness_core import is_healthy, is_ready
 from zlayer.control.replicas.restart_core import describe_postponed_restart
-from zlayer.model.allocation import BY_THE_MACHINE, AllocationStatus, AllocationView, ExitRecord
+from zlayer.model.allocation import BY_THE_MACHINE, HOLD_TEXTS, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.diagnosis.advice_core import Place, make_condition
 from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.diagnosis.former_messages_core import read_message
+from zlayer.model.storage.standbys import advise_on_old_data
 from zlayer.model.storage.volumes import volume_keys
 from zlayer.model.why import Listening
 
@@ -269,6 +270,12 @@ def _port_of(check: HealthCheck | None) -> int | None:
 
 def _check_routing(replica: _Replica, status: AllocationStatus) -> Condition | None:
     view, survey, stats = replica.view, replica.survey, replica.survey.observed.stats
+    if status.hold:
+        text = HOLD_TEXTS[status.hold]
+        if status.hold == "behind":
+            fix = advise_on_old_data(replica.place.node)
+            return make_condition("old-data", replica.place, f"{replica.name} {text}", text, fix)
+        return make_condition("log-uncompared", replica.place, f"{replica.name} {text}", text)
     if not is_ready(view, stats):
         behind = [node.shown for node in stats if node.routing_revision < view.status_revision]
         text = f"the proxy of {', '.join(behind) or 'no node'} does not know it yet"

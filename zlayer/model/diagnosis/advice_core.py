@@ -186,6 +186,8 @@ KINDS: Mapping[str, Kind] = {
     ),
     "server-error": Kind("health", "note", _LOGS, may_follow=True),
     # The way of requests to it
+    "log-uncompared": Kind("routing", "waits"),
+    "old-data": Kind("routing", "wrong"),
     "not-routed": Kind("routing", "waits"),
     "unreached": Kind("routing", "note"),
     "port-in-use": Kind("listener", "wrong", "free the port, or change `listen` of the endpoint, then: {p.deploy}"),

@@ -4,9 +4,11 @@ import asyncio
 import json
 
 import pytest
-from histories.failover.real import real_world, run_on_nodes
+from histories.failover.real import real_world, run_on_nodes, set_link
 from histories.failover.rules import settle
 from histories.failover.steps import History, Step
+from rig.cluster import cluster_of
+from rig.specs import deployment, service
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
@@ -34,6 +36,19 @@ def test_a_hung_disk_and_a_snapshot_lose_no_row() -> None:
         assert {ack.row for ack in world.acks} <= asyncio.run(world.read_database())[0]
         status = server.zlayer("status", check=False)
         assert (status.returncode, f"the disk of {roles['standby']} does not work" in status.stdout) == (1, True)
+
+
+def test_a_node_without_its_private_network_is_ready_only_if_it_can_serve_a_site() -> None:
+    with cluster_of(2) as cluster:
+        cluster.start()
+        server, worker = cluster.machines
+        server.deploy(deployment("site", web=service("web:v1", placement={"nodes": [server.name]})))
+        worker.wait(lambda: worker.try_get("/.zlayer/ready") == worker.try_get("/") == 200, "its first page", 60)
+        set_link(server, worker, is_cut=True)
+        worker.wait(lambda: worker.try_get("/.zlayer/ready") == 503, "that visitors avoid it", 90)
+        assert (server.try_get("/.zlayer/ready"), server.try_get("/")) == (200, 200)
+        set_link(server, worker, is_cut=False)
+        worker.wait(lambda: worker.try_get("/.zlayer/ready") == worker.try_get("/") == 200, "its return", 90)
 
 
 @pytest.mark.long
