@@ -9,6 +9,7 @@ import contextlib
 import logging
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -63,6 +64,8 @@ else:
 
 log = logging.getLogger(__name__)
 
+LAST_WRITE_S = 5.0
+
 _REFUSAL_S = 0.2  # grpc.aio may report a connection shortly before the refusal that arrived with it
 
 _MOVED_HINT = "; if the servers have other addresses now: zlayer token create there, then zlayer join TOKEN here"
@@ -94,6 +97,8 @@ class LinkUpstream:
         self._store_state = save
         self._clock = clock
         self._limits = limits
+        self._writer = ThreadPoolExecutor(1, "followed state")
+        self._write: Future[None] | None = None
         self._first_servers = servers
         all_servers = tuple(dict.fromkeys((*servers, *followed.servers)))
         self._connection = ServerConnection(all_servers, credentials, clock, limits, rng)
@@ -219,11 +224,16 @@ class LinkUpstream:
 
     def _save_state(self, *, is_last: bool = False) -> None:
         """Save the accepted state, but not for each revision: detecting an old backup does not need the last
-        seconds."""
+        seconds. Only the last write is awaited, because a node whose disk hangs must go on reporting."""
         now = self._clock.now()
-        if self._followed != self._saved and (is_last or now >= self._saved_at + self._limits.keep_every_s):
-            self._store_state(self._followed)
+        is_idle = self._write is None or self._write.done()
+        is_due = is_last or (is_idle and now >= self._saved_at + self._limits.keep_every_s)
+        if self._followed != self._saved and is_due:
+            self._write = self._writer.submit(self._store_state, self._followed)
             self._saved, self._saved_at = self._followed, now
+        if is_last and self._write is not None:
+            with contextlib.suppress(TimeoutError):
+                self._write.result(LAST_WRITE_S)
 
     # -- calls to the server -------------------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 
 import pytest
 from histories.failover.real import real_world, run_on_nodes, set_link
@@ -34,6 +35,7 @@ def test_a_hung_disk_and_a_snapshot_lose_no_row() -> None:
         asyncio.run(world.hang_disk(roles["standby"]))
         server.wait(lambda: world.acks[-1].server != former, "writes after the disk hangs", 60)
         assert {ack.row for ack in world.acks} <= asyncio.run(world.read_database())[0]
+        time.sleep(2 * world.limits.lease_s)  # a node that the disk has blocked would be silent by now
         status = server.zlayer("status", check=False)
         assert (status.returncode, f"the disk of {roles['standby']} does not work" in status.stdout) == (1, True)
 

@@ -169,6 +169,11 @@ def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
         return ""
     if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # the node froze the replicas
         return "paused for a backup"
+    kinds = {condition.kind for condition in service.conditions}
+    if "old-data" in kinds:
+        return ""
+    if "log-uncompared" in kinds:
+        return "waiting for the position of its standby"
     # After each change of a replica's status, the proxies confirm a new routing
     return "waiting for the proxy" if not has_outages and all(one.health == "healthy" for one in unready) else ""
 
