@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -33,9 +35,10 @@ def running(*commands: list[str]) -> Iterator[list[subprocess.Popen[bytes]]]:
     with contextlib.ExitStack() as stack:
         processes = []
         for argv in commands:
-            processes.append(subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
-            stack.callback(processes[-1].wait)
-            stack.callback(processes[-1].terminate)
+            quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+            processes.append(process := subprocess.Popen(argv, start_new_session=True, **quiet))
+            stack.callback(process.wait)
+            stack.callback(os.killpg, process.pid, signal.SIGTERM)
         yield processes
 
 
@@ -47,7 +50,7 @@ def run_pgbench_on_a_busy_machine(world: RealWorld, name: str) -> None:
     with running(machine.space.enter(["sh", "-c", writing]), spinning, spinning) as load:
         bench = in_app(world, name, "pgbench", "-c", "8", "-T", str(DURATION_S))
         subprocess.run(bench, check=True, capture_output=True, timeout=DURATION_S + 300)
-        assert [process.poll() for process in load] == [None] * len(load)
+        assert [os.waitid(os.P_PID, one.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) for one in load] == [None] * 3
 
 
 def exhaust_connections(world: RealWorld, name: str) -> None:
