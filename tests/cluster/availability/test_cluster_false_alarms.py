@@ -78,7 +78,7 @@ def test_half_an_hour_of_strain_moves_nothing(strain) -> None:
 
         def list_places() -> list[tuple[str, str]]:
             replicas = (one for name in ("shop/db", "shop/one", "shop-db-standby/db") for one in server.replicas(name))
-            return [(one["id"], one["node"]) for one in replicas]
+            return [(one["allocation"], one["node"]) for one in replicas]
 
         before, places = asyncio.run(settle(world))[0], list_places()
         strain(world, before.roles["primary"])
