@@ -44,12 +44,12 @@ def running(*commands: list[str]) -> Iterator[list[subprocess.Popen[bytes]]]:
 
 def run_pgbench_on_a_busy_machine(world: RealWorld, name: str) -> None:
     machine = world.machines[name]
-    subprocess.run(in_app(world, name, "pgbench", "-i", "-q", "-s", "5"), check=True, capture_output=True, timeout=600)
+    subprocess.run(in_app(world, name, "pgbench", "-i", "-q", "-s", "5"), check=True, timeout=600)
     writing = f"while dd if=/dev/zero of={machine.data}/busy bs=1M count=200 conv=fsync status=none; do :; done"
     spinning = ["sh", "-c", "while :; do :; done"]
     with running(machine.space.enter(["sh", "-c", writing]), spinning, spinning) as load:
         bench = in_app(world, name, "pgbench", "-c", "8", "-T", str(DURATION_S))
-        subprocess.run(bench, check=True, capture_output=True, timeout=DURATION_S + 300)
+        subprocess.run(bench, check=True, timeout=DURATION_S + 300)
         assert [os.waitid(os.P_PID, one.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) for one in load] == [None] * 3
 
 
