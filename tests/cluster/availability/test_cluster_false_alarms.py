@@ -27,7 +27,8 @@ WITH_DISKS = History("three servers", True, ((Step("hang_disk"),),))
 def in_app(world: RealWorld, name: str, program: str, *words: str) -> list[str]:
     """Return the command that runs a client of PostgreSQL in the network of a machine's app."""
     pid = find_processes(world.machines[name], f"sleep {APP}")[0]
-    return ["nsenter", "-t", str(pid), "-n", str(BINARIES / program), "-h", world.address, "-U", "postgres", *words]
+    database = f"postgresql://postgres@{world.address}/postgres"
+    return ["nsenter", "-t", str(pid), "-n", str(BINARIES / program), *words, database]
 
 
 @contextlib.contextmanager
