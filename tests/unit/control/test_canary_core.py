@@ -20,6 +20,7 @@ from zlayer.control.rollout.rollout_core import (
     next_rollout_step,
 )
 from zlayer.control.rollout.service_core import ServiceState
+from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import Canary, ImageSpec, Service, Update, Volume
 from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic, Traffic
@@ -52,6 +53,8 @@ class World:
         self.rolled_back = ""
         self.told: list[str] = []
         self.wants_canary = True
+        self.proven: frozenset[str] = frozenset()
+        self.is_autoscaled = False
         self._made = 0
 
     def state(self) -> ServiceState:
@@ -72,6 +75,9 @@ class World:
             rollout=self.rollout,
             stats=(NodeStats(node=NODE, at=self.now, routing_revision=2**40, traffic=traffic),),
             can_roll_back=True,
+            proven=self.proven,
+            repeatable=self.proven,
+            is_autoscaled=self.is_autoscaled,
         )
 
     def turn(self) -> RolloutStep:
@@ -80,6 +86,7 @@ class World:
         decided = apply_canary(
             state, next_rollout_step(state, self.now, LIMITS), self.now, wants_canary=self.wants_canary
         )
+        decided = add_stand_ins(state, decided, self.now)
         if decided.rollout is not None:
             note = canary_decision(state, decided.rollout, self.now)
             self.told += [note.kind] if note is not None else []
@@ -88,7 +95,9 @@ class World:
         for action in decided.actions:
             if isinstance(action, Create):
                 self._made += 1
-                made = _view(f"new{self._made}", action.replica, "new")
+                workload = action.copy_of.workload if action.copy_of is not None else "new"
+                key = f"added{self._made}" if action.copy_of is not None else f"new{self._made}"
+                made = _view(key, action.replica, workload)
                 self.views[made.allocation.id] = _prepared(made) if action.is_prepared else made
             elif isinstance(action, Yield | Drain | Halt | Forget):
                 self.views.pop(action.view.allocation.id, None)
@@ -354,3 +363,46 @@ def test_a_canary_of_an_earlier_revision_holds_no_rollout() -> None:
     )
     assert why_held(waiting, "shop", 2) == ("it waits", True)
     assert why_held(waiting, "shop", 3) == ("", False)
+
+
+def proven_world(wanted: int, canary: Canary | None = CANARY, volumes: tuple[Volume, ...] = ()) -> World:
+    world = World(wanted, canary, volumes=volumes)
+    world.proven, world.is_autoscaled = frozenset({"old"}), True
+    return world
+
+
+def test_the_proven_revision_grows_during_a_canary_and_is_replaced_afterwards() -> None:
+    world = proven_world(1)
+    world.settle()
+    world.wanted = 4
+    world.settle()
+    assert (world.count("old"), world.count("new")) == (4, 1)
+    world.now += CANARY.hold_s
+    world.settle()
+    assert (world.count("old"), world.count("new")) == (0, 4)
+
+
+def test_the_proven_revision_grows_during_a_pause() -> None:
+    world = proven_world(3, canary=None)
+    world.turn()
+    world.rollout = msgspec.structs.replace(world.rollout, paused_at=world.now)
+    world.wanted = 6
+    world.settle()
+    assert (world.count("old"), world.count("new")) == (5, 1)
+
+
+@pytest.mark.parametrize(("is_autoscaled", "counts"), [(True, (4, 1)), (False, (1, 4))])
+def test_load_gets_proven_replicas_until_a_new_one_is_available(is_autoscaled: bool, counts: tuple[int, int]) -> None:
+    world = proven_world(1, canary=None)
+    world.wanted, world.is_autoscaled = 4, is_autoscaled
+    numbers = [action.replica for action in world.turn().actions if isinstance(action, Create)]
+    assert (world.count("old"), world.count("new")) == counts
+    assert sorted(numbers) == [1, 2, 3, 4]
+
+
+def test_replicas_with_their_own_volumes_get_no_stand_ins() -> None:
+    world = proven_world(3, volumes=(OWN,))
+    world.settle()
+    world.wanted = 5
+    world.settle()
+    assert (world.count("old"), world.count("new")) == (2, 1)

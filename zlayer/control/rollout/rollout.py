@@ -40,6 +40,7 @@ from zlayer.control.rollout.rollout_core import (
 )
 from zlayer.control.rollout.service_core import ServiceState
 from zlayer.control.rollout.service_inputs import gate_of_service, read_startups, rollout_event, state_of_service
+from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.control.rollout.startup_core import Startup, others_of
 from zlayer.control.rollout.steady_core import has_stopped, is_steady
 from zlayer.errors import AddressesExhaustedError, ConflictError, StoreError, TooLargeError, ZlayerError
@@ -210,6 +211,7 @@ class RolloutController:
         next_step = apply_canary(
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now
         )
+        next_step = add_stand_ins(state, next_step, now)
         if next_step.roll_back and next_step.rollout is not None:
             await _write_together(writes)  # the roll-back changes the deployment, which guards these writes
             problem = await self._roll_back(snapshot, state, next_step)
@@ -303,13 +305,14 @@ class RolloutController:
         if isinstance(action, Create):
             key = allocation_id(state.deployment, state.service, action.replica, snapshot.base)
             image_data = image_volume_key(state.deployment, state.service, action.replica)
+            source = action.copy_of or state
             allocation = Allocation(
                 id=key,
                 deployment=state.deployment,
                 service=state.service,
                 replica=action.replica,
-                revision=state.revision,
-                workload=state.workload,
+                revision=source.revision,
+                workload=source.workload,
                 desired="prepared" if action.is_prepared else "running",
                 created_at=now,
                 waits_for=action.waits_for,
@@ -318,7 +321,9 @@ class RolloutController:
                 expected_ports=find_ports(state.views) if state.spec is not None and state.spec.has_seen_ports else (),
             )
             put = tables.allocations.op_put(key, allocation)
-            text = f"of revision {state.revision}" + (f"; it {action.waits_for}" if action.waits_for else "")
+            text = f"of revision {source.revision}" + (f"; it {action.waits_for}" if action.waits_for else "")
+            if action.copy_of is not None:
+                text += f", because revision {state.revision} may not take the load yet"
             return [unchanged(put.key, 0)], [put, self._allocation_event(allocation, "created", text, now)]
         view = action.view
         own = unchanged(tables.allocations.store_key(view.allocation.id), view.mod_revision)

@@ -55,7 +55,7 @@ from zlayer.control.rollout.service_core import (
     is_untried,
     must_wait,
 )
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.records import RolloutRecord
 
 _DRAINED = "its node is drained"  # reason for which a replica stops
@@ -63,11 +63,13 @@ _DRAINED = "its node is drained"  # reason for which a replica stops
 
 class Create(msgspec.Struct, frozen=True):
     """Create an allocation for replica number `replica` of the current revision. `is_prepared`: it starts when it is
-    released, since another replica still runs in its place, or it waits for something else."""
+    released, since another replica still runs in its place, or it waits for something else. `copy_of`: it runs the
+    revision of this allocation instead (stand_in_core.py)."""
 
     replica: int
     is_prepared: bool = False
     waits_for: str = ""
+    copy_of: Allocation | None = None
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -302,7 +304,7 @@ def _stop_order(view: AllocationView, state: ServiceState) -> tuple[bool, ...]:
     """Sort key for old replicas: those that serve nobody stop first; equal ones in order of their numbers."""
     node = view.allocation.node
     is_elsewhere = state.yields_on not in (None, node)
-    return is_healthy(view), not is_untried(view, state), node not in state.drained, is_elsewhere
+    return node is not None, is_healthy(view), not is_untried(view, state), node not in state.drained, is_elsewhere
 
 
 def _is_unprepared(view: AllocationView) -> bool:

@@ -32,6 +32,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     stats: tuple[NodeStats, ...] = ()
     can_roll_back: bool = False  # an earlier good revision exists
     proven: frozenset[str] = frozenset()  # workloads of revisions that were rolled out completely
+    repeatable: frozenset[str] = frozenset()  # those of `proven` that allow stand-ins (stand_in_core.py)
     drained: frozenset[NodeId] = frozenset()  # nodes that replicas have to leave
     # The node of each replica of the service whose network this one uses, by number
     homes: Mapping[int, NodeId] = {}

@@ -8,7 +8,9 @@ from zlayer.control.rollout.deployment_core import last_good, list_newer_service
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.images_core import gate_of_images
 from zlayer.control.rollout.service_core import ServiceState
+from zlayer.control.rollout.stand_in_core import allows_stand_ins
 from zlayer.control.rollout.startup_core import Startup, startup_of
+from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import (
@@ -25,6 +27,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
     spec = None if record.deleting else record.spec.services.get(name)
     scale, rollout = snapshot.scales.get(name), snapshot.rollouts.get(name)
     revision = snapshot.revisions.get(record.revision)
+    proven = _proven_services(snapshot, name)
     return ServiceState(
         deployment=record.spec.name,
         service=name,
@@ -39,7 +42,8 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         rollout=rollout.value if rollout is not None else None,
         stats=snapshot.stats,
         can_roll_back=last_good(record, snapshot.specs) is not None,
-        proven=_proven_workloads(snapshot, name),
+        proven=frozenset(proven),
+        repeatable=frozenset(workload for workload, service in proven.items() if allows_stand_ins(service)),
         watched_since=watched_since,
         drained=frozenset() if name in snapshot.switching else snapshot.drained,
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
@@ -86,10 +90,10 @@ def _homes_of(snapshot: DeploymentSnapshot, service: str) -> dict[int, NodeId]:
     }
 
 
-def _proven_workloads(snapshot: DeploymentSnapshot, name: str) -> frozenset[str]:
-    """Return the workloads of the service in revisions that were rolled out completely."""
+def _proven_services(snapshot: DeploymentSnapshot, name: str) -> dict[str, Service]:
+    """Return the service in the revisions that were rolled out completely, by workload."""
     services = (revision.spec.services.get(name) for revision in snapshot.specs.values() if revision.good)
-    return frozenset(fingerprint(service) for service in services if service is not None)
+    return {fingerprint(service): service for service in services if service is not None}
 
 
 def read_startups(snapshot: DeploymentSnapshot, now: float) -> dict[str, Startup]:
