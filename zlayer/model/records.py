@@ -137,8 +137,9 @@ class ScaleRecord(msgspec.Struct, frozen=True, kw_only=True):
     wakes_to: int = 0  # with `by` demand and 0 replicas: the service is asleep, and a request restores this count
     stopped: int = 0  # with `by` operator and 0 replicas: the count before, which `zlayer start` restores
     has_marks: bool = False  # of a wait for data: `VolumeRecord.missing` shows what it lacks. Not so before 0.6.0
-    is_yielding: bool = False  # the count was lowered for a deploy or a run of the deployment, and may not rise yet
+    is_yielding: bool = False  # the count was lowered for a deploy or a run of the deployment; see `room_for`
     yields_on: NodeId | None = None  # with `is_yielding`: the node on which a replica has to leave
+    room_for: int = 0  # with `is_yielding`: the count may rise to this number, for which the nodes have room again
 
 
 class PauseRecord(msgspec.Struct, frozen=True, kw_only=True):

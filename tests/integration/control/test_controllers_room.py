@@ -11,7 +11,7 @@ from rig.seeds import choose_seed
 from zlayer.config import SpecLimits
 from zlayer.control import JobRequests
 from zlayer.control.scaling.room import RoomController
-from zlayer.model.deployment import AdaptiveScale, Deployment, Resources, Stop, Targets, Update
+from zlayer.model.deployment import AdaptiveScale, Canary, Deployment, FixedScale, Resources, Stop, Targets, Update
 from zlayer.model.records import ScaleRecord
 from zlayer.spec import parse
 
@@ -41,7 +41,11 @@ async def autoscale(cluster: Cluster, wanted: int, running_count: int) -> None:
     """Write the autoscaler's decision, and wait until the replicas that fit are ready."""
     await cluster.settled("shop")
     await cluster.tables.scale.put(KEY, ScaleRecord(wanted=wanted, by="autoscale", reason="load", at=1.0))
-    await cluster.until(lambda: len(cluster.places("shop")) == wanted and count_ready(cluster) == running_count)
+    await cluster.until(lambda: (count_created(cluster), count_ready(cluster)) == (wanted, running_count))
+
+
+def count_created(cluster: Cluster) -> int:
+    return sum(name.startswith("shop.web.") for name in cluster.places("shop"))
 
 
 def count_ready(cluster: Cluster) -> int:
@@ -80,6 +84,53 @@ async def test_one_replica_yields_to_a_deploy_on_a_full_node(tmp_path: Path) -> 
         assert cluster.deployments.get("shop").revision == 2
         assert (await changes(cluster), cluster.node.least_routed) == (["8 → 4", "4 → 3"], 3)
         await cluster.until(lambda: not scale_of(cluster).is_yielding)
+
+
+def with_service(spec: Deployment, name: str, image: str, scale: AdaptiveScale | FixedScale) -> Deployment:
+    service = msgspec.structs.replace(
+        scaled_shop(image).services["web"], name=name, scale=scale, endpoints=spec.services["web"].endpoints[1:]
+    )
+    return msgspec.structs.replace(spec, services={**spec.services, name: service})
+
+
+async def test_the_proven_revision_gets_free_room_back_while_a_deploy_fails(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        slow = Update(min_healthy_time_s=0.02, healthy_deadline_s=600.0)
+        await cluster.admission.admit(with_service(scaled_shop(), "worker", "worker:1", FixedScale(replicas=1)))
+        await autoscale(cluster, 8, 3)
+        broken = scaled_shop("sick:2", update=slow)
+        await cluster.admission.admit(with_service(broken, "worker", "worker:2", FixedScale(replicas=1)))
+        await cluster.until(lambda: (scale_of(cluster).wanted, scale_of(cluster).room_for) == (1, 2))
+        await cluster.tables.scale.put(KEY, msgspec.structs.replace(scale_of(cluster), wanted=2, room_for=0))
+        await cluster.until(lambda: count_ready(cluster) == 2)
+        assert (rollout_of(cluster), scale_of(cluster).room_for) == ((2, "rolling"), 0)
+
+
+async def test_a_replica_yields_to_the_start_of_a_stopped_service(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.admission.admit(with_service(scaled_shop(), "admin", "admin:1", AdaptiveScale(min=0, max=1)))
+        await cluster.settled("shop")
+        await cluster.tables.scale.put(("shop", "admin"), ScaleRecord(wanted=0, by="demand", reason="idle", at=1.0))
+        await cluster.until(lambda: "shop.admin.1" not in cluster.places("shop"))
+        await autoscale(cluster, 8, 4)
+        await cluster.tables.scale.put(("shop", "admin"), ScaleRecord(wanted=1, by="demand", reason="request", at=2.0))
+        await cluster.until(lambda: cluster.places("shop").get("shop.admin.1") is not None)
+        assert await changes(cluster) == ["8 → 4", "4 → 3"]
+        assert scale_of(cluster).reason == "makes room for the start of admin, which fits on no node"
+
+
+async def test_a_replica_yields_to_a_run_during_a_canary(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        update = Update(min_healthy_time_s=0.02, canary=Canary(weight_percent=10, hold_s=600.0))
+        await cluster.admission.admit(scaled_shop())
+        await cluster.settled("shop")
+        await cluster.admission.admit(scaled_shop("web:2", update=update))
+        await cluster.until(lambda: count_ready(cluster) == 2)
+        await cluster.tables.scale.put(KEY, ScaleRecord(wanted=8, by="autoscale", reason="load", at=1.0))
+        await cluster.until(lambda: count_ready(cluster) == 4)
+        await start_run(cluster)
+        await cluster.until(lambda: runs(cluster)[0].node is not None)
+        assert (scale_of(cluster).wanted, count_ready(cluster)) == (2, 3)
 
 
 @pytest.mark.parametrize(("job_gib", "left"), [(6, 3), (10, 2)])

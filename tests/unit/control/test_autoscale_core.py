@@ -170,6 +170,12 @@ def test_a_service_that_yields_gets_no_further_replica() -> None:
     assert model.run(110).live.wanted == 10
 
 
+def test_a_service_that_yields_grows_into_the_room_that_is_left_over() -> None:
+    model = Model(RPS, count=3, rps=lambda _: 1000.0)
+    model.live = msgspec.structs.replace(model.live, by="autoscale", is_yielding=True, room_for=5)
+    assert model.run(100).changes[0][1] == 5
+
+
 @pytest.mark.parametrize(
     ("aims", "wanted"), [(Targets(cpu_percent=70), 8), (Targets(concurrency=4), 20), (Targets(rps=7), 8)]
 )

@@ -87,7 +87,9 @@ def decide_scale(
     if proposal is None and (lower := _scale_down(history, current, scale, measured, now, limits)) is not None:
         history, proposal = _keep_for_waves(history, count, lower, now, limits)
     goal, why = proposal or (count, "")
-    goal = max(1, scale.min, min(goal, count if current.is_yielding else goal, scale.max))
+    if current.is_yielding:
+        goal = min(goal, max(count, current.room_for))
+    goal = max(1, scale.min, min(goal, scale.max))
     if goal == count:
         return history, None
     waves = note_change(history.waves, count, goal, now, limits)

@@ -3,6 +3,8 @@
 import logging
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
@@ -11,10 +13,12 @@ from zlayer.control.scaling.autoscale_core import has_targets, is_held
 from zlayer.control.scaling.room_core import ServiceRoom, plan_room
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement import pending_replica
-from zlayer.control.scheduler.placement_core import place_on
+from zlayer.control.scheduler.placement_core import PendingReplica, place_on
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import AdaptiveScale, Service
+from zlayer.model.ids import AllocationId
 from zlayer.model.records import Decision, DeploymentRecord, ScaleRecord
+from zlayer.model.workload import fingerprint
 from zlayer.store import (
     Compare,
     Operation,
@@ -24,6 +28,7 @@ from zlayer.store import (
     allocation_spec,
     replica_views,
     run_views,
+    service_key,
 )
 
 log = logging.getLogger(__name__)
@@ -57,7 +62,7 @@ class RoomController:
             services = [self._read_service(record.value, one, now) for one in record.value.spec.services.values()]
             if any(service.is_waiting for service in services):
                 is_waiting = True
-                await self._write_scales(record, plan_room(services, self._fits, now), now)
+                await self._write_scales(record, plan_room(services, self._fits, self._count_room, now), now)
         return is_waiting
 
     def _read_service(self, record: DeploymentRecord, service: Service, now: float) -> ServiceRoom:
@@ -66,11 +71,16 @@ class RoomController:
         rule, floor = service.scale, None
         if isinstance(rule, AdaptiveScale) and has_targets(rule) and scale and not is_held(scale, rule, now):
             floor = rule.initial_replicas
+        rolling = rollout if rollout is not None and rollout.state == "rolling" else None
         return ServiceRoom(
             name=service.name,
             scale=scale,
             views=replica_views(cache, tables).get(key) or run_views(cache, tables).get(key, ()),
-            is_rolling=rollout is not None and rollout.state == "rolling",
+            workload=fingerprint(service),
+            is_rolling=rolling is not None,
+            has_canary=rolling is not None and rolling.canary is not None and rolling.canary.is_running,
+            is_paused=rolling is not None and rolling.paused_at is not None,
+            may_sleep=isinstance(rule, AdaptiveScale) and rule.min == 0,
             floor=floor,
         )
 
@@ -79,11 +89,27 @@ class RoomController:
         service = allocation_spec(self._cache, self._tables, claim)
         if service is None:
             return False
+        pending = pending_replica(claim, service, is_preview=self._occupancy.is_preview(claim))
+        return self._count_placed([pending], without) > 0
+
+    def _count_room(self, replica: Allocation) -> int:
+        """Return how many further replicas like this one the scheduler would find a node for."""
+        tables, cache, key = self._tables, self._cache, service_key(replica.deployment, replica.service)
+        service, scaled = allocation_spec(cache, tables, replica), scaled_services(cache, tables).get(key)
+        if service is None or scaled is None:
+            return 0
+        first = 1 + max(view.allocation.replica for view in replica_views(cache, tables)[key])
+        running = msgspec.structs.replace(replica, desired="running", inherits_data=False)
+        pending = pending_replica(running, service, is_preview=self._occupancy.is_preview(replica))
+        numbers = range(first, first + scaled[2].max)
+        copies = [msgspec.structs.replace(pending, id=AllocationId(f"{replica.id}+{n}"), replica=n) for n in numbers]
+        return self._count_placed(copies, ())
+
+    def _count_placed(self, pending: Sequence[PendingReplica], without: Sequence[Allocation]) -> int:
         records = self._cache.snapshot(self._tables.volumes)
         volumes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
-        pending = pending_replica(claim, service, is_preview=self._occupancy.is_preview(claim))
         with self._occupancy.without(allocation.id for allocation in without) as index:
-            return place_on(index, [pending], volumes, {})[0].node is not None
+            return sum(result.node is not None for result in place_on(index, pending, volumes, {}))
 
     async def _write_scales(
         self,

@@ -2,13 +2,17 @@
 
 The autoscaler may fill a node. If a new version or a run then fits nowhere, its deployment makes room in two steps:
 replicas that wait for a node are given up, since they would take the room; then one running replica leaves, and another
-only if that was not enough. The autoscaler adds no replica to such a service until the deploy or run has what it needs.
+only if that was not enough. The first replica of a stopped service gets room in the same way.
+
+Until the deploy has ended, the autoscaler adds to such a service only replicas for which room is left over: replicas
+without a node would take the room of the deploy's next step, and keep the rollout from ending.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from zlayer.control.replicas.readiness_core import is_healthy
 from zlayer.control.rollout.steady_core import has_stopped
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.diagnosis.former_messages_core import read_message
@@ -22,28 +26,39 @@ class ServiceRoom(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     scale: ScaleRecord | None = None
     views: Sequence[AllocationView] = ()  # replicas, or the containers of runs
+    workload: str = ""  # of the current revision
     is_rolling: bool = False
+    has_canary: bool = False  # a running one
+    is_paused: bool = False  # of the rollout
+    may_sleep: bool = False
     floor: int | None = None  # replicas that never yield; None: the autoscaler does not decide their number now
 
     @property
     def is_waiting(self) -> bool:
-        """Return whether the service has yielded, or has a deploy or a run without a node."""
+        """Return whether the service has yielded, or has a deploy, a run or its start without a node."""
         return (self.scale is not None and self.scale.is_yielding) or bool(_list_claims(self))
+
+    @property
+    def live(self) -> list[Allocation]:
+        """Return the replicas that are not leaving, with a node or without."""
+        return [view.allocation for view in self.views if not view.is_lost and _is_live(view.allocation)]
 
     @property
     def placed(self) -> list[Allocation]:
         """Return the replicas that take room on a node, and are not leaving."""
-        allocations = (view.allocation for view in self.views if not view.is_lost)
-        return [one for one in allocations if one.node is not None and _is_live(one) and one.desired != "prepared"]
+        return [one for one in self.live if one.node is not None and one.desired != "prepared"]
 
 
 FindFit = Callable[[Allocation, Sequence[Allocation]], bool]  # whether the first fits without the others
+CountRoom = Callable[[Allocation], int]  # how many further replicas like this one fit, up to the service's `max`
 
 
-def plan_room(services: Sequence[ServiceRoom], fits: FindFit, now: float) -> Mapping[str, ScaleRecord]:
+def plan_room(
+    services: Sequence[ServiceRoom], fits: FindFit, count_room: CountRoom, now: float
+) -> Mapping[str, ScaleRecord]:
     """Return the new scale records of one deployment, by service."""
     claims = [claim for service in services for claim in _list_claims(service)]
-    is_needed = any(service.is_rolling for service in services)
+    is_needed = False
     for claim in claims:
         if fits(claim, ()):
             is_needed = True  # the scheduler is about to place it
@@ -52,29 +67,67 @@ def plan_room(services: Sequence[ServiceRoom], fits: FindFit, now: float) -> Map
         has_surplus = any(one.name == claim.service and _count_surplus(one) > 0 for one in services)
         if donor is None and not has_surplus:
             continue
-        if trimmed := _give_up_waiting(claim, services, now):
+        reason = _describe_claim(claim, services)
+        if trimmed := _give_up_waiting(services, reason, now):
             return trimmed
         if donor is None or any(map(_is_shrinking, services)):
-            return {}  # one at a time: the leaving replica may be enough
+            return _offer_room(services, None)  # one at a time: the leaving replica may be enough
         service, scale, node = donor
-        return {service.name: _lower(scale, scale.wanted - 1, claim, node, now)}
-    if is_needed:
-        return {}
+        return {service.name: _lower(scale, scale.wanted - 1, reason, node, now)}
+    if is_needed or any(map(_expects_replica, services)):
+        return _offer_room(services, None)
+    if any(service.is_rolling for service in services):
+        return _offer_room(services, count_room)
     return {
-        service.name: msgspec.structs.replace(service.scale, is_yielding=False, yields_on=None)
+        service.name: msgspec.structs.replace(service.scale, is_yielding=False, yields_on=None, room_for=0)
         for service in services
         if service.scale is not None and service.scale.is_yielding
     }
 
 
+def _expects_replica(service: ServiceRoom) -> bool:
+    """Return whether the rollout is between two steps: free room is for the replica that it creates next."""
+    if not service.is_rolling or service.scale is None or service.is_paused or service.has_canary:
+        return False
+    live = service.live
+    if any(one.run for one in live):
+        return False
+    has_old = any(one.workload != service.workload for one in live)
+    return has_old and sum(one.node is not None for one in live) <= service.scale.wanted
+
+
+def _offer_room(services: Sequence[ServiceRoom], count_room: CountRoom | None) -> dict[str, ScaleRecord]:
+    """Return the yielding services whose `room_for` changes. Without `count_room`, no room is left over."""
+    changed = {}
+    for service in services:
+        scale, live = service.scale, service.live
+        if scale is None or not scale.is_yielding:
+            continue
+        free = 0
+        if count_room is not None and len(live) >= scale.wanted and all(one.node is not None for one in live):
+            # A further replica may run either revision
+            free = min(map(count_room, {one.workload: one for one in live}.values()), default=0)
+        room_for = scale.wanted + free if free else 0
+        if room_for != scale.room_for:
+            changed[service.name] = msgspec.structs.replace(scale, room_for=room_for)
+    return changed
+
+
 def _list_claims(service: ServiceRoom) -> list[Allocation]:
-    """Return the allocations of runs and deploys for which the scheduler has found no node."""
+    """Return the allocations of runs, deploys and starts on demand for which the scheduler has found no node."""
     allocations = (view.allocation for view in service.views)
     waiting = [one for one in allocations if one.node is None and one.desired != "stopped" and one.unplaced]
     waiting = [one for one in waiting if not one.is_too_large and not _waits_for_lock(one)]
     # With more replicas than wanted, an update proceeds: an old one leaves when its successor is ready
     is_stuck = service.is_rolling and service.scale is not None and len(service.placed) <= service.scale.wanted
-    return [one for one in waiting if one.run or is_stuck][:1]
+    is_waking = service.may_sleep and not service.placed
+    return [one for one in waiting if one.run or ((is_stuck or is_waking) and one.workload == service.workload)][:1]
+
+
+def _describe_claim(claim: Allocation, services: Sequence[ServiceRoom]) -> str:
+    is_deploy = any(service.name == claim.service and service.is_rolling for service in services)
+    what = "a run" if claim.run else "the deploy" if is_deploy else "the start"
+    return f"makes room for {what} of {claim.service}, which fits on no node"
 
 
 def _waits_for_lock(allocation: Allocation) -> bool:
@@ -92,9 +145,9 @@ def _count_surplus(service: ServiceRoom) -> int:
     return max(0, service.scale.wanted - max(service.floor, len(service.placed), prepared))
 
 
-def _give_up_waiting(claim: Allocation, services: Sequence[ServiceRoom], now: float) -> dict[str, ScaleRecord]:
+def _give_up_waiting(services: Sequence[ServiceRoom], reason: str, now: float) -> dict[str, ScaleRecord]:
     return {
-        service.name: _lower(service.scale, service.scale.wanted - surplus, claim, None, now)
+        service.name: _lower(service.scale, service.scale.wanted - surplus, reason, None, now)
         for service in services
         if service.scale is not None and (surplus := _count_surplus(service)) > 0
     }
@@ -120,9 +173,7 @@ def _find_donor(
     return None
 
 
-def _lower(scale: ScaleRecord, wanted: int, claim: Allocation, node: NodeId | None, now: float) -> ScaleRecord:
-    what = f"a run of {claim.service}" if claim.run else f"the deploy of {claim.service}"
-    reason = f"makes room for {what}, which fits on no node"
+def _lower(scale: ScaleRecord, wanted: int, reason: str, node: NodeId | None, now: float) -> ScaleRecord:
     return ScaleRecord(
         wanted=wanted, by="autoscale", reason=reason, at=now, memory=scale.memory, is_yielding=True, yields_on=node
     )
@@ -136,7 +187,11 @@ def _is_shrinking(service: ServiceRoom) -> bool:
     """Return whether a replica that the autoscaler manages is leaving, or about to."""
     if service.floor is None or service.scale is None:
         return False
-    return len(service.placed) > service.scale.wanted or any(map(_is_leaving, service.views))
+    placed = service.placed
+    new = {one.id for one in placed if one.workload == service.workload}
+    # No old replica leaves for a new one that is a canary, or not healthy
+    on_trial = sum(view.allocation.id in new and (service.has_canary or not is_healthy(view)) for view in service.views)
+    return max(len(new), len(placed) - on_trial) > service.scale.wanted or any(map(_is_leaving, service.views))
 
 
 def _is_leaving(view: AllocationView) -> bool:
