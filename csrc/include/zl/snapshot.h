@@ -33,7 +33,7 @@
 #define ZL_SWITCHES_VERSION 1u
 /* Version of ZL_LISTENER_UNREADY. Builds without it refuse a snapshot that has it. */
 #define ZL_UNREADY_VERSION 1u
-/* Version of `release_limit`. Builds without it refuse a snapshot in which it is not 0. */
+/* Version of `release_limit` and ZL_ENDPOINT_GROWING. Builds without them refuse a snapshot that uses one. */
 #define ZL_RELEASE_VERSION 1u
 /* Version of ZL_BACKEND_DISTANCE. Builds without it refuse a snapshot that has a distance. */
 #define ZL_DISTANCE_VERSION 1u
@@ -249,7 +249,7 @@ struct zl_snapshot_set {
     uint32_t panic_percent;   /* when a smaller part of the members than this is healthy, ignore health; 0..100 */
     uint32_t failures_in_row; /* failures after which a backend is ejected; 0: never */
     uint32_t leaving_count;   /* further entries after the members: backends that are asked only for files */
-    uint32_t release_limit;   /* held requests that one backend gets at a time (ZL_ENDPOINT_HOLD); 0: the default */
+    uint32_t release_limit;   /* held requests that one backend gets at a time; 0: the default */
 };
 
 /* struct: '<I': an index into the backends. The next section starts at a multiple of 8. */
@@ -296,6 +296,7 @@ enum {
     ZL_ENDPOINT_STICKY = 16,       /* at the node's own addresses, a cookie names the client's backend */
     ZL_ENDPOINT_NO_BUFFERING = 32, /* bodies move only as fast as the slower side */
     ZL_ENDPOINT_NO_SHEDDING = 64,  /* requests are forwarded even in a rush */
+    ZL_ENDPOINT_GROWING = 128,     /* further backends are starting, for which held requests wait longer */
 };
 
 enum zl_access_log {

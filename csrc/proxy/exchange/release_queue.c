@@ -11,19 +11,20 @@ static uint32_t count_held(const struct zl_thread *t, const struct zl_exchange *
     return atomic_load_explicit(&t->shared->quota.held[x->route.endpoint_slot], memory_order_relaxed);
 }
 
-/* Return the endpoint's set if its held requests are released gradually, else NULL. The others waited for a pause or
- * for the successor of a replica: their service had enough replicas for them before. */
+/* Return the endpoint's set if its held requests are released gradually, else NULL. After a pause or an update, they
+ * are sent at once when all replicas serve: the service had enough replicas for them before. */
 static const struct zl_snapshot_set *find_limited_set(const struct zl_thread *t, const struct zl_exchange *x) {
     const struct zl_snapshot_endpoint *endpoint = zl_exchange_find_endpoint(t, x);
     uint32_t set = zl_exchange_find_set(t, x);
-    if (endpoint == NULL || (endpoint->flags & ZL_ENDPOINT_HOLD) == 0 || set == ZL_ROUTING_NONE)
+    if (endpoint == NULL || (endpoint->flags & (ZL_ENDPOINT_HOLD | ZL_ENDPOINT_GROWING)) == 0 || set == ZL_ROUTING_NONE)
         return NULL;
     return t->routing->snapshot.sets[set].member_count > 0 ? &t->routing->snapshot.sets[set] : NULL;
 }
 
 static bool take_place(struct zl_thread *t, struct zl_exchange *x, const struct zl_snapshot_set *set) {
     struct zl_quota *quota = &t->shared->quota;
-    const struct zl_release_queue queue = {count_held(t, x), set->member_count, set->release_limit};
+    bool is_growing = (zl_exchange_find_endpoint(t, x)->flags & ZL_ENDPOINT_GROWING) != 0;
+    const struct zl_release_queue queue = {count_held(t, x), set->member_count, set->release_limit, is_growing};
     uint32_t limit = zl_release_limit(&quota->releases[x->route.endpoint_slot], queue, t->loop.now_ns), before;
     const struct zl_balance_request ask = {
         .set = zl_exchange_find_set(t, x), .hash = x->route.hash, .sticky_key = x->is_sticky ? x->route.hash : 0};

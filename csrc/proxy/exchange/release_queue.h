@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Applies the limit of routing/release.h to the held requests of a service that has started. They stay in their
+/* Applies the limit of routing/release.h to held requests while their service starts or grows. They stay in their
  * thread's queue `held` (wait_queue.h) until a backend has a free place, and new requests queue up behind them. A
  * released request has its place until the head of its response arrives, so streams take none.
  *

@@ -81,7 +81,10 @@ static bool is_unready(const struct zl_snapshot *s) {
     return false;
 }
 
-static bool has_release_limit(const struct zl_snapshot *s) {
+static bool has_release_hints(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_ENDPOINTS); i++)
+        if ((s->endpoints[i].flags & ZL_ENDPOINT_GROWING) != 0)
+            return true;
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_SETS); i++)
         if (s->sets[i].release_limit != 0)
             return true;
@@ -104,7 +107,7 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_cache = served != NULL && zl_snapshot_find_cache(served) != NULL;
     bool needs_switches = served != NULL && has_switches(served);
     bool needs_unready = served != NULL && is_unready(served);
-    bool needs_release = served != NULL && has_release_limit(served);
+    bool needs_release = served != NULL && has_release_hints(served);
     bool needs_distance = served != NULL && has_distance(served);
     for (int i = 0; i < COUNT; i++)
         if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&

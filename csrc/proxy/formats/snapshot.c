@@ -564,7 +564,7 @@ static bool has_valid_http_rules(const struct zl_snapshot *s, uint32_t flags) {
 
 #define ENDPOINT_FLAGS                                                                                                 \
     (uint32_t)(ZL_ENDPOINT_HOLD | ZL_ENDPOINT_PAUSED | ZL_ENDPOINT_TLS_INSECURE | ZL_ENDPOINT_STICKY |                 \
-               ZL_ENDPOINT_NO_BUFFERING | ZL_ENDPOINT_NO_SHEDDING)
+               ZL_ENDPOINT_NO_BUFFERING | ZL_ENDPOINT_NO_SHEDDING | ZL_ENDPOINT_GROWING)
 
 static bool has_valid_protocol(const struct zl_snapshot *s, uint8_t upstream, uint8_t proxy_out, uint32_t name_offset,
                                uint32_t name_bytes, uint32_t authority) {

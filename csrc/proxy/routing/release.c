@@ -3,8 +3,6 @@
  * bounded length is released in a bounded time. */
 #include "proxy/routing/release.h"
 
-#include <stdbool.h>
-
 #include "base/clock.h"
 
 #define DOUBLINGS_MAX 31u
@@ -33,7 +31,8 @@ static void check_queue(struct zl_release *release, struct zl_release_queue queu
     uint64_t checked_ns = atomic_load_explicit(&release->checked_ns, memory_order_relaxed);
     uint64_t passed_ms = now_ns > checked_ns ? (now_ns - checked_ns) / ZL_NS_PER_MS : 0;
     uint32_t doublings = load(&release->doublings), backends = load(&release->backends);
-    if (queue.backends <= backends && passed_ms < (doublings == 0 ? ZL_RELEASE_FIRST_MS : ZL_RELEASE_NEXT_MS))
+    uint32_t first_ms = queue.is_growing ? ZL_RELEASE_GROWING_MS : ZL_RELEASE_FIRST_MS;
+    if (queue.backends <= backends && passed_ms < (doublings == 0 ? first_ms : ZL_RELEASE_NEXT_MS))
         return;
     if (!atomic_compare_exchange_strong_explicit(&release->checked_ns, &checked_ns, now_ns, memory_order_relaxed,
                                                  memory_order_relaxed))

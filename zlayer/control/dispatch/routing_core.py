@@ -44,6 +44,7 @@ from zlayer.control.dispatch.routing_tls_core import (
 from zlayer.control.dispatch.seen_ports_core import list_waiting_listeners
 from zlayer.control.dispatch.unready_core import (
     SUCCESSOR_WAIT_S,
+    expects_replicas,
     follows_network,
     has_network,
     has_peers,
@@ -82,6 +83,7 @@ class _RouteSource(msgspec.Struct, frozen=True, kw_only=True):
     replicas: _Replicas
     unready: _Replicas  # see `Route.unready`
     awaits_successor: bool
+    is_growing: bool
     pause: PauseRecord | None
     scale: ScaleRecord | None
     canary: CanaryRecord | None
@@ -164,7 +166,7 @@ def _route_sources(
     state, versions = index.state, RunningVersions(index)
     users_since = state.deployments[deployment].users_since if deployment in state.deployments else {}
     for key, service in index.routed_services.items():
-        views = index.replicas.get(key, [])
+        views, scale = index.replicas.get(key, []), state.scales.get(key)
         replicas = memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index))
         if service.network.share:
             replicas = tuple(replica for replica in replicas if _is_connected(*replica, key, index))
@@ -188,8 +190,9 @@ def _route_sources(
                 replicas=replicas,
                 unready=unready,
                 awaits_successor=awaits_successor,
+                is_growing=is_served and scale is not None and expects_replicas(views, scale.wanted),
                 pause=state.pauses.get(key),
-                scale=state.scales.get(key),
+                scale=scale,
                 canary=state.canaries.get(key),
                 cache=cache_state(state, key, service, (view for view, _ in replicas), versions),
                 former_ports=index.former_ports(deployment, service),
@@ -457,7 +460,8 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         buffering=endpoint.buffering,
         load_shedding=endpoint.load_shedding,
         scales_by_requests=targets.counts_requests,
-        release_limit=(targets.concurrency or 0) if may_sleep else 0,
+        release_limit=(targets.concurrency or 0) if may_sleep or source.is_growing else 0,
+        is_growing=source.is_growing,
         retries=endpoint.retries,
         timeouts=timeouts,
         max_body_bytes=endpoint.limits.max_body_bytes,

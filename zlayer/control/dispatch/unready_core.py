@@ -41,6 +41,12 @@ def is_being_replaced(views: Sequence[AllocationView]) -> bool:
     return len(staying) < len(replicas) and (not staying or any(map(is_coming, staying)))
 
 
+def expects_replicas(views: Iterable[AllocationView], wanted: int) -> bool:
+    """Return whether some of the `wanted` replicas are starting, or are about to be created. Replicas that have failed
+    or fit on no node are not expected."""
+    return sum(_is_staying(view) and not is_coming(view) for view in views) < wanted
+
+
 def has_network(view: AllocationView, owners: Iterable[AllocationView]) -> bool:
     """Return whether a replica with `network.share` is in the network of one of `owners` that is not about to stop."""
     address = view.status.address4 if view.status is not None else None

@@ -118,6 +118,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     load_shedding: bool = True  # see Endpoint
     scales_by_requests: bool = False  # the node reports a surge of requests at once
     release_limit: int = 0  # held requests that a backend gets at a time; 0: the data plane's default
+    is_growing: bool = False  # further backends are expected, so the first ones do not get all held requests
 
     @property
     def has_rules(self) -> bool:

@@ -170,13 +170,13 @@ def without_backend_details(routing: Routing) -> Routing:
 
 
 def without_balancing_hints(routing: Routing) -> Routing:
-    """Return the routing without distances and limits of a release. Earlier data planes refuse them, and serve the same
+    """Return the routing without distances and hints for a release. Earlier data planes refuse them, and serve the same
     requests without them."""
-    if not routing.far_nodes and not any(route.release_limit for route in _routes(routing)):
+    if not routing.far_nodes and not any(route.release_limit or route.is_growing for route in _routes(routing)):
         return routing
     listeners = []
     for listener in routing.listeners:
-        routes = tuple(msgspec.structs.replace(route, release_limit=0) for route in listener.routes)
+        routes = tuple(msgspec.structs.replace(route, release_limit=0, is_growing=False) for route in listener.routes)
         listeners.append(msgspec.structs.replace(listener, routes=routes))
     return msgspec.structs.replace(routing, listeners=tuple(listeners), far_nodes={})
 

@@ -230,6 +230,7 @@ class _Writer:
         flags |= layout.ENDPOINT_STICKY if route.sticky else 0
         flags |= 0 if route.buffering else layout.ENDPOINT_NO_BUFFERING
         flags |= 0 if route.load_shedding else layout.ENDPOINT_NO_SHEDDING
+        flags |= layout.ENDPOINT_GROWING if route.is_growing else 0
         rate = route.rate
         burst = 0 if rate is None else min(rate.requests, _MAX_U32)
         return (

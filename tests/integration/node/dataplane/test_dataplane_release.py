@@ -163,3 +163,17 @@ async def test_requests_that_waited_for_a_successor_are_sent_at_once(plane: Plan
         assert plane.endpoint().held_open == 0
         app.permit(30)
         assert await count_answered(requests) == 30
+
+
+async def test_the_first_of_several_successors_does_not_get_all_held_requests(plane: Plane) -> None:
+    requests = await hold(plane, 30)
+    async with running_app() as first, running_app() as second:
+        plane.serve(route(backend(first.port), is_growing=True))
+        await until(lambda: first.open >= 10)
+        assert plane.endpoint().held_open == 20
+        plane.serve(route(backend(first.port), backend(second.port), lb="least_conn"))
+        await until(lambda: first.open + second.open == 30)
+        assert second.open >= 10
+        first.permit(30)
+        second.permit(30)
+        assert await count_answered(requests) == 30

@@ -302,6 +302,7 @@ async def test_a_release_without_distances_and_release_limits_serves_until_it_is
             await ours.start()
             near_backend = msgspec.structs.replace(backend(near.port), address4="", address6="::ffff:127.0.0.1")
             both = route(near_backend, backend(far.port), lb="p2c_ewma", holds=True, release_limit=3)
+            both = msgspec.structs.replace(both, is_growing=True)
             hinted = msgspec.structs.replace(routing(plane.port, both), far_nodes={"127.0.0.0/24": 0.5})
             assert (await ours.apply(hinted, NodeCertificates())).left_out == ()
             assert {(await get(plane.port)).status for _ in range(40)} == {200}

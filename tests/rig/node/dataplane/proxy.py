@@ -96,6 +96,7 @@ def route(
     rules: HttpRules = NO_RULES,
     maintenance: Maintenance | None = None,
     release_limit: int = 0,
+    is_growing: bool = False,
 ) -> Route:
     """Return one endpoint of deployment `test`."""
     return Route(
@@ -124,6 +125,7 @@ def route(
         rules=rules,
         maintenance=maintenance,
         release_limit=release_limit,
+        is_growing=is_growing,
     )
 
 

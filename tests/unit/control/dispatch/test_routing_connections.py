@@ -15,6 +15,7 @@ from zlayer.model.deployment import (
     FixedScale,
     ImageSpec,
     Service,
+    Targets,
     Timeouts,
 )
 from zlayer.model.edge.direct_path import describe_path
@@ -164,6 +165,24 @@ def test_the_name_of_a_service_with_a_direct_endpoint_has_no_ipv6_address() -> N
 def test_only_a_service_that_may_sleep_keeps_the_idle_limit() -> None:
     assert not route(state()).timeouts.has_idle_limit
     assert route(state(db=replace(DB, scale=AdaptiveScale(min=0, idle_s=60)))).timeouts.has_idle_limit
+
+
+@pytest.mark.parametrize(
+    ("others", "is_growing"),
+    [
+        ((), True),
+        ((view(3, "starting"),), True),
+        ((view(3),), False),
+        ((view(3, "starting", attempt=2),), False),
+        ((replace(view(3, unplaced="no node has enough memory"), status=None),), False),
+    ],
+)
+def test_a_route_grows_while_further_replicas_are_expected(
+    others: tuple[AllocationView, ...], is_growing: bool
+) -> None:
+    db = replace(DB, scale=AdaptiveScale(targets=Targets(concurrency=3)))
+    found = route(state(STOPPED, view(2), *others, db=db, wanted=2))
+    assert (found.is_growing, found.release_limit) == (is_growing, 3 if is_growing else 0)
 
 
 def test_backends_name_their_workload_only_while_two_versions_serve() -> None:
