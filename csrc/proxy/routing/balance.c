@@ -36,7 +36,8 @@ struct pick {
     const struct zl_balance_request *request;
     const struct zl_snapshot_set *set;
     const struct zl_set_tables *set_tables;
-    bool is_panic; /* ignore ejections */
+    bool is_panic;      /* ignore ejections */
+    bool avoids_silent; /* members that seem to hang (near.h) are a last resort */
 };
 
 /* How suitable a member is, worst first. */
@@ -52,6 +53,11 @@ static bool is_ejected(const struct pick *p, struct candidate c) {
     return load_counter(&c.state->ejected_until_ns) > p->b->now_ns;
 }
 
+/* Return the backend's average latency, or 0 if it has answered too few requests. */
+static double latency_us(struct candidate c) {
+    return load_counter(&c.state->requests) < ZL_LATENCY_WARMUP_REQUESTS ? 0 : (double)load_counter(&c.state->ewma_us);
+}
+
 static enum rank rank_of(const struct pick *p, struct candidate c) {
     if (p->set->max_requests != 0 && load_counter(&c.state->open) >= p->set->max_requests)
         return FULL;
@@ -60,6 +66,8 @@ static enum rank rank_of(const struct pick *p, struct candidate c) {
             return TRIED;
     if (!p->is_panic && is_ejected(p, c))
         return EJECTED;
+    if (p->avoids_silent && zl_near_is_silent(&p->b->near_loads[c.backend->slot], latency_us(c), p->b->now_ns))
+        return LAST_RESORT;
     return (c.backend->flags & ZL_BACKEND_LAST_RESORT) != 0 ? LAST_RESORT : GOOD;
 }
 
@@ -111,11 +119,6 @@ static uint32_t draw_member(const struct pick *p) {
 }
 
 static struct candidate draw_candidate(const struct pick *p) { return candidate_at(p, draw_member(p)); }
-
-/* Return the backend's average latency, or 0 if it has answered too few requests. */
-static double latency_us(struct candidate c) {
-    return load_counter(&c.state->requests) < ZL_LATENCY_WARMUP_REQUESTS ? 0 : (double)load_counter(&c.state->ewma_us);
-}
 
 /* The latency of the slower of two backends decays while it gets no requests, so that it is tried again. It never
  * decays below the other's latency: otherwise all requests would go to the slower backend until its first response. */
@@ -218,11 +221,6 @@ static bool pick_near(struct pick *p, struct candidate *chosen) {
 }
 
 static struct candidate pick_p2c(struct pick *p, enum rank *rank) {
-    struct candidate near;
-    if (p->set_tables->near_count > 0 && p->request->prefers_near && pick_near(p, &near)) {
-        *rank = GOOD;
-        return near;
-    }
     uint32_t local = p->set_tables->local_count;
     struct candidate l = local > 0 ? candidate_at(p, p->set_tables->local[draw_index(p->b, local)]) : draw_candidate(p);
     struct candidate r = draw_candidate(p);
@@ -238,6 +236,20 @@ static struct candidate pick_p2c(struct pick *p, enum rank *rank) {
         return left == GOOD ? l : r;
     return r.member == l.member || (local > 0 && is_local_preferred(p, l, r)) ? l : choose_by_load(p, l, r);
 }
+
+/* A near member that hangs keeps its short average latency, with which it would win against most far ones. If all
+ * members are silent, for example because their database is, they share the requests by their load. */
+static struct candidate pick_among_sites(struct pick *p, enum rank *rank) {
+    struct candidate chosen;
+    p->avoids_silent = true;
+    *rank = GOOD;
+    if (!pick_near(p, &chosen))
+        chosen = pick_p2c(p, rank);
+    p->avoids_silent = false;
+    return *rank == GOOD ? chosen : pick_p2c(p, rank);
+}
+
+static bool has_sites(const struct pick *p) { return p->set_tables->near_count > 0 && p->request->prefers_near; }
 
 /* Starts at a random member, so that members with equal load share the requests. */
 static struct candidate pick_least_conn(struct pick *p, enum rank *rank) {
@@ -327,7 +339,7 @@ static struct candidate choose_member(struct pick *p, enum rank *rank) {
     switch ((enum zl_lb)p->set->lb) {
     case ZL_LB_ROUND_ROBIN: return pick_round_robin(p, rank);
     case ZL_LB_LEAST_CONN:  return pick_least_conn(p, rank);
-    case ZL_LB_P2C_EWMA:    return pick_p2c(p, rank);
+    case ZL_LB_P2C_EWMA:    return has_sites(p) ? pick_among_sites(p, rank) : pick_p2c(p, rank);
     case ZL_LB_HASH:        return pick_hash(p, rank);
     case ZL_LB_RANDOM:      return pick_random(p, rank);
     }

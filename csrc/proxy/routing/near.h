@@ -18,6 +18,9 @@ struct zl_near_load {
     _Atomic uint32_t waiting;
     _Atomic uint32_t usual;         /* moving average of `waiting` at each response, in 1/256 */
     _Atomic uint64_t progressed_ns; /* of the last response, or when `waiting` last rose from 0 */
+    /* When the first and the last request since the last response were sent, also if their clients have left. The first
+     * is 0 if there is none. */
+    _Atomic uint64_t first_sent_ns, last_sent_ns;
 };
 
 /* Return the round trip to the backend's node in µs; 0: the node is at this site, or was not measured. */
@@ -30,6 +33,9 @@ void zl_near_note_ended(struct zl_near_load *load);
 
 /* Return how long the next request would wait for its response, in µs. `latency_us`: the average; 0: not known. */
 double zl_near_expected_us(struct zl_near_load *load, double latency_us, uint64_t now_ns);
+
+/* Return whether the backend seems to hang, and its next probe is not due. `latency_us`: as above. */
+bool zl_near_is_silent(struct zl_near_load *load, double latency_us, uint64_t now_ns);
 
 /* Return whether a request should stay near. `far_us`: the average latency of a far backend, 0: not known. `detour_us`:
  * how much longer the round trip to that backend is. */

@@ -21,6 +21,7 @@ struct workload {
     bool is_uneven;             /* the work of a request is exponential; else within a half of its mean */
     bool hangs;                 /* the first replica stops answering in the middle */
     double work_ms;
+    double timeout_ms;        /* after which a client leaves; 0: TIMEOUT_MS */
     double slowness;          /* factor of the work at the first site, whose database may be far away */
     double load, others_load; /* of the first site and of each other, as a share of one site's capacity */
 };
@@ -33,6 +34,7 @@ struct outcome {
 struct pending {
     double at_ms, took_ms;
     uint32_t site, replica;
+    bool is_lost;
 };
 
 struct world {
@@ -88,7 +90,7 @@ static void answer_until(struct world *w, double now_ms) {
         struct zl_counters_backend *state = backend_state(&w->proxies[done.site], done.replica);
         uint64_t at_ns = w->zero_ns + (uint64_t)(done.at_ms * 1e6);
         atomic_fetch_sub(&state->open, 1);
-        if (done.took_ms >= TIMEOUT_MS) {
+        if (done.is_lost) {
             zl_near_note_ended(&w->loads[done.site][done.replica]);
             continue;
         }
@@ -121,6 +123,7 @@ static struct outcome run(const struct workload *load, uint64_t random, bool has
     set_up_sites(&w, load, has_distances);
     double all = load->load + (SITES - 1) * load->others_load, now_ms = 0, sum_ms = 0;
     double gap_ms = load->work_ms / (load->per_site * load->workers) / all;
+    double timeout_ms = load->timeout_ms > 0 ? load->timeout_ms : TIMEOUT_MS;
     uint32_t answered = 0, far = 0;
     for (uint32_t i = 0; i < REQUESTS; i++) {
         now_ms -= gap_ms * log(draw(&random));
@@ -132,12 +135,13 @@ static struct outcome run(const struct workload *load, uint64_t random, bool has
         uint32_t replica = pick_backend(proxy);
         bool is_far = replica / load->per_site != site, is_lost = load->hangs && replica == 0 && i > REQUESTS / 2;
         double took_ms = work(&w, load, replica, now_ms, work_ms) + (is_far ? round_trip_ms(load) : 0);
-        took_ms = is_lost || took_ms > TIMEOUT_MS ? TIMEOUT_MS : took_ms;
+        is_lost = is_lost || took_ms >= timeout_ms;
+        took_ms = is_lost ? timeout_ms : took_ms;
         atomic_fetch_add(&backend_state(proxy, replica)->open, 1);
         atomic_fetch_add(&backend_state(proxy, replica)->requests, 1);
         zl_near_note_sent(&w.loads[site][replica], proxy->balance.now_ns);
-        push(&w, (struct pending){now_ms + took_ms, took_ms, site, replica});
-        if (i >= WARM_UP && took_ms < TIMEOUT_MS) {
+        push(&w, (struct pending){now_ms + took_ms, took_ms, site, replica, is_lost});
+        if (i >= WARM_UP && !is_lost) {
             sum_ms += w.took_ms[answered++] = took_ms;
             far += is_far;
         }
@@ -199,6 +203,25 @@ ZL_TEST(at_half_load_requests_stay_at_their_site) {
     }
 }
 
+ZL_TEST(a_hung_near_replica_gets_few_requests_although_their_clients_leave) {
+    for (uint32_t variant = 0; variant < 8; variant++) {
+        const struct workload load = {.per_site = 1 + variant % 2,
+                                      .workers = 4,
+                                      .distance = 8,
+                                      .has_own = variant % 4 < 2,
+                                      .hangs = true,
+                                      .work_ms = 5,
+                                      .timeout_ms = variant < 4 ? 500 : 2000,
+                                      .slowness = 1,
+                                      .load = 0.05};
+        struct outcome with = run(&load, zl_test_seed(), true), without = run(&load, zl_test_seed(), false);
+        bool is_avoided = with.lost_share <= 0.01 && with.lost_share <= without.lost_share;
+        if (!is_avoided)
+            describe(&load, with, without);
+        ZL_REQUIRE(is_avoided);
+    }
+}
+
 /* An overloaded site may keep a queue of a quarter of the detour. Two runs near a replica's capacity also differ by
  * chance. */
 static bool is_clearly_worse(const struct workload *load, struct outcome with, struct outcome without) {
@@ -242,6 +265,28 @@ ZL_TEST(open_streams_leave_a_near_backend_its_room_and_unanswered_requests_do_no
     f.balance.now_ns += 100 * ZL_NS_PER_MS;
     pick_many(&f, 1000);
     ZL_REQUIRE(f.picks[1] > 990);
+    tear_down(&f);
+}
+
+ZL_TEST(a_silent_backend_gets_its_requests_back_when_it_answers_a_probe) {
+    static struct fixture f;
+    struct zl_near_load loads[2] = {0};
+    set_up_pair(&f, ZL_LB_P2C_EWMA, NULL, loads);
+    for (int i = 0; i < 2; i++) {
+        f.balance.now_ns += 60 * ZL_NS_PER_S;
+        zl_near_note_sent(&loads[0], f.balance.now_ns);
+        zl_near_note_ended(&loads[0]);
+    }
+    ZL_EQ(pick_backend(&f), 1);
+    f.request.sticky_key = f.snapshot.backends[0].key;
+    ZL_EQ(pick_backend(&f), 0);
+    f.request.sticky_key = 0;
+    f.balance.now_ns += 5 * ZL_NS_PER_S;
+    ZL_EQ(pick_backend(&f), 0);
+    zl_near_note_sent(&loads[0], f.balance.now_ns);
+    ZL_EQ(pick_backend(&f), 1);
+    zl_near_note_answered(&loads[0], f.balance.now_ns);
+    ZL_EQ(pick_backend(&f), 0);
     tear_down(&f);
 }
 
