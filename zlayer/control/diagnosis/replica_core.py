@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from zlayer.base.units import format_duration, format_size
+from zlayer.control.diagnosis.capacity_core import advise_capacity
 from zlayer.control.diagnosis.observed_core import Survey
 from zlayer.control.diagnosis.reasons_core import place_of, read_exit, read_unplaced
 from zlayer.control.dispatch.unready_core import keeps_requests
@@ -221,10 +222,9 @@ def _check_health(replica: _Replica, status: AllocationStatus) -> Condition | No
     since_start = survey.age(", {} after its start", status.started_at or survey.now)
     message = status.message or f"no check has passed yet{since_start}"
     if status.is_overloaded:
-        scale = survey.observed.scales.get(service.name)
-        place = replace(replica.place, count=2 * (scale.wanted if scale is not None else 1))
+        fix = advise_capacity("overloaded", survey.observed, service.name)
         summary = f"{name} is overloaded: it answers requests slowly, and its check waits behind them: {message}"
-        return make_condition("overloaded", place, summary, message)
+        return make_condition("overloaded", replica.place, summary, message, fix)
     if status.health == "unhealthy":
         gets = "requests only while no replica is healthy" if keeps_requests(view, service) else "no requests"
         texts = (f"{name} gets {gets}, since its check fails: {message}", describe_postponed_restart(view, service))

@@ -9,6 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from zlayer.control.diagnosis.capacity_core import advise_capacity
 from zlayer.control.diagnosis.needs_core import Needs
 from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.control.diagnosis.reasons_core import place_of, read_exit
@@ -209,7 +210,7 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             yield error(
                 summary=f"{name} gets more requests than it can answer",
                 cause=rush,
-                command=advise("too-many-requests", replace(place, count=service.desired_replicas * 2)),
+                command=advise_capacity("too-many-requests", records, service.name),
             )
         elif ready and reports:
             is_hanging = all(endpoint.unanswered > endpoint.errors for _, endpoint in reports)

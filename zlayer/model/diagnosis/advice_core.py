@@ -14,6 +14,9 @@ from zlayer.model.diagnosis.conditions import Condition, ConditionSeverity
 
 UNKNOWN_DEPLOY = "zlayer deploy FILE"
 TOO_LARGE_FIX = "reduce `resources`, or add a larger node"
+# For an overloaded service that `zlayer scale` cannot give another replica; `{p}` is a `Place`
+RAISE_MAX = "raise `scale.max` of {p.name}, then: {p.deploy}"
+RAISE_RESOURCES = "give {p.name} more workers or `resources`, then: {p.deploy}"
 _SEVERITIES = get_args(ConditionSeverity)
 
 

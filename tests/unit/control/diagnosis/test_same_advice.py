@@ -13,7 +13,7 @@ from zlayer.control.diagnosis.reasons_core import find_failure
 from zlayer.control.status.why_core import explain_deployment, explain_service
 from zlayer.model.allocation import Answer
 from zlayer.model.api import CertificateView
-from zlayer.model.deployment import ImageSpec, Resources, Service, Volume
+from zlayer.model.deployment import AdaptiveScale, ImageSpec, PerNodeScale, Placement, Resources, Service, Volume
 from zlayer.model.diagnosis.advice_core import KINDS
 from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
@@ -239,6 +239,24 @@ def test_status_why_and_a_failed_deploy_give_the_same_fix(kind: str) -> None:
     assert explain_deployment(evidence).fix == state.deployment.fix == fix
     assert _failure("shop", 2, state, 1.0, has_timeout=False).fix.startswith(fix) or state.services[0].awaits_decision
     assert verdict_of(state).state == "good" or verdict_of(state).fix == fix
+
+
+@pytest.mark.parametrize(
+    ("fields", "wanted", "fix"),
+    [
+        ({"scale": AdaptiveScale(max=10)}, 2, "zlayer scale shop/web 4"),
+        ({"scale": AdaptiveScale(max=3)}, 2, "zlayer scale shop/web 3"),
+        ({"scale": AdaptiveScale(max=2)}, 2, "raise `scale.max` of web, then: zlayer ship"),
+        ({"scale": PerNodeScale()}, 1, "give web more workers or `resources`, then: zlayer ship"),
+        ({"placement": Placement(singleton=True)}, 1, "give web more workers or `resources`, then: zlayer ship"),
+    ],
+)
+def test_an_overloaded_service_is_advised_only_a_number_of_replicas_that_it_may_have(
+    fields: dict[str, Any], wanted: int, fix: str
+) -> None:
+    spec, scales = service(**fields), {"web": ScaleRecord(wanted=wanted, by="spec", reason="", at=2.0)}
+    for shop in (with_replica(UNHEALTHY | {"is_overloaded": True}, spec), Shop(spec).report(traffic=RUSH)):
+        assert explain_service(shop.change(scales=scales).evidence(), "web").fix == fix
 
 
 @pytest.mark.parametrize("kind", ["cannot-start", "out-of-memory", "too-large", "node-drained", "crashed"])
