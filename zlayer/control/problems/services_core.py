@@ -18,7 +18,7 @@ from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, U
 from zlayer.control.replicas.restart_core import describe_postponed_restart
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
-from zlayer.model.diagnosis.advice_core import Place, advise, find_fix
+from zlayer.model.diagnosis.advice_core import Place, advise, find_fix, is_progress
 from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import AllocationTraffic
@@ -90,7 +90,7 @@ def _judge_service(
 ) -> Iterator[Finding]:
     name = f"{service.deployment}/{service.name}"
     node = min((replica.node for replica in service.instances if replica.node in lost), default="")
-    worst = next((condition for condition in service.conditions if condition.severity != "note"), None)
+    worst = next((one for one in service.conditions if one.severity != "note" and not is_progress(one)), None)
     fix = worst.fix if worst is not None else ""
     error = partial(
         Problem,
@@ -165,7 +165,7 @@ def _is_rolled_out(status: ClusterStatus, deployment: DeploymentDetails, service
 
 def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
     """Return why healthy replicas get no requests for a moment; empty: a replica is not ready for another reason."""
-    unready = [replica for replica in service.instances if not (replica.is_ready or replica.is_completed)]
+    unready = [one for one in service.instances if not (one.is_ready or one.is_completed or one.is_leaving)]
     if not unready or any((one.desired, one.phase) != ("running", "running") for one in unready):
         return ""
     if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # the node froze the replicas

@@ -1,7 +1,8 @@
 """The table of the kinds of conditions: how bad each is, and what to do about it. Pure.
 
 `status`, `why`, notifications and a failed deploy all take their advice from here. To add a kind, add a row, yield it
-in `zlayer/control/diagnosis`, and add a case to `tests/unit/control/diagnosis/test_same_advice.py`.
+in `zlayer/control/diagnosis`, and add a case to `tests/unit/control/diagnosis/test_same_advice.py`. If the kind changes
+the state of a service, also add it to a table of `zlayer/control/status/state_core.py`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,6 +18,7 @@ TOO_LARGE_FIX = "reduce `resources`, or add a larger node"
 # For an overloaded service that `zlayer scale` cannot give another replica; `{p}` is a `Place`
 RAISE_MAX = "raise `scale.max` of {p.name}, then: {p.deploy}"
 RAISE_RESOURCES = "give {p.name} more workers or `resources`, then: {p.deploy}"
+PROGRESS = "progress"  # the step of the kinds that sum up a service; other conditions have the details
 _SEVERITIES = get_args(ConditionSeverity)
 
 
@@ -75,6 +77,16 @@ KINDS: Mapping[str, Kind] = {
         "roll", "waits", "zlayer rollout promote {p.deployment}, or: zlayer rollout undo {p.deployment}"
     ),
     "login-refused": Kind("deploy", "wrong", _CORRECT),
+    # How far the service is as a whole
+    "pending": Kind(PROGRESS, "waits", may_follow=True),
+    "rolling-out": Kind(PROGRESS, "waits", may_follow=True),
+    "scaling": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-leaving": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-starting": Kind(PROGRESS, "waits", may_follow=True),
+    "replicas-unready": Kind(PROGRESS, "waits", may_follow=True),
+    "login-pending": Kind(PROGRESS, "waits", may_follow=True),
+    "roll-back-ended": Kind(PROGRESS, "note"),
+    "completed": Kind(PROGRESS, "note"),
     # What operators and the file ask for
     "not-rolled-out": Kind("wanted", "waits"),
     "missing-data": Kind("wanted", "wrong", _RESTORE + "; to start it without a restore: zlayer start {p.service}"),
@@ -192,11 +204,22 @@ KINDS: Mapping[str, Kind] = {
         "run", "wrong", "zlayer job logs {p.subject}; fix the cause, then: zlayer job run {p.service}", may_follow=True
     ),
     "run-undid-deploy": Kind("run", "wrong", "zlayer job logs {p.subject}; " + _CORRECT),
+    "deploy-run-held": Kind(PROGRESS, "waits", may_follow=True),
+    "deploy-run-open": Kind(PROGRESS, "waits", may_follow=True),
+    "deploy-run-failed": Kind(
+        PROGRESS, "wrong", "zlayer logs {p.service}; fix the cause, then: zlayer job run {p.service}", may_follow=True
+    ),
+    "deploy-run-repeated": Kind(PROGRESS, "waits", may_follow=True),
     # What only the reports of all nodes show (zlayer/control/problems)
     "requests-fail": Kind("requests", "wrong", "zlayer logs {p.service}", may_follow=True),
     "too-many-requests": Kind("requests", "wrong", "zlayer scale {p.service} {p.count}", may_follow=True),
     "blocked-by-run": Kind("requests", "wrong", "if that run locks the database: zlayer job cancel {p.subject}"),
     "path-broken": Kind("path", "note", "zlayer rollout undo {p.deployment} --to {p.count}", may_follow=True),
+    "slow-path": Kind(
+        "path", "note", "to see where the time goes: zlayer proxy slow --endpoint {p.service}", may_follow=True
+    ),
+    "rate-limit": Kind("rate-limit", "note", "raise `limits.rate` of {p.name}, then: {p.deploy}"),
+    "removed-host": Kind("removed-host", "note", "add {p.other} to `host` of {p.name} again, then: {p.deploy}"),
 }
 _LATER_KIND = Kind("", "wrong")
 
@@ -226,6 +249,11 @@ def make_condition(kind: str, place: Place, summary: str, cause: str = "", fix: 
 def rank(condition: Condition) -> int:
     """Return a smaller number for a worse condition."""
     return _SEVERITIES.index(condition.severity)
+
+
+def is_progress(condition: Condition) -> bool:
+    """Return whether the condition only sums up a service, so that an equally bad one explains more."""
+    return kind_of(condition.kind).step == PROGRESS
 
 
 def find_fix(conditions: Iterable[Condition]) -> str:
