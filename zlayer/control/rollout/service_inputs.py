@@ -46,6 +46,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         repeatable=frozenset(workload for workload, service in proven.items() if allows_stand_ins(service)),
         watched_since=watched_since,
         drained=frozenset() if name in snapshot.switching else snapshot.drained,
+        broken=snapshot.broken,
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
         has_stopping_dependents=_has_stopping_dependents(snapshot, name),
         site=revision.value.sites.get(name) if revision is not None else None,
