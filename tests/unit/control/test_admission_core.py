@@ -25,6 +25,7 @@ from zlayer.model.deployment import (
     Placement,
     Scale,
     Service,
+    Targets,
     Volume,
 )
 from zlayer.model.edge.http_rules import ForwardAuth
@@ -130,6 +131,7 @@ def test_a_full_prefix_is_refused() -> None:
         (AdaptiveScale(min=2, max=4), 3, 3),
         (AdaptiveScale(min=2, max=4), 0, 2),
         (AdaptiveScale(min=2, max=4), 5, 2),
+        (AdaptiveScale(min=2, max=4, targets=Targets(rps=5)), 5, 4),
         (ManualScale(), None, 0),
         (ManualScale(), 4, 4),
     ],

@@ -14,6 +14,7 @@ from zlayer.config import Config, NetworkConfig
 from zlayer.control.admission.former_sites_core import with_former_sites
 from zlayer.control.admission.grants_core import keep_consent
 from zlayer.control.admission.proxy_limits_core import check_hosts_and_endpoints, check_ports
+from zlayer.control.scaling.autoscale_core import has_targets
 from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
 from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNodeScale, Service
@@ -376,6 +377,8 @@ def _plan_scale(
     if current is not None and not isinstance(service.scale, FixedScale):
         fits = not isinstance(service.scale, AdaptiveScale) or service.scale.clamp(current.wanted) == current.wanted
         wanted = current.wanted if fits else wanted
+        if isinstance(service.scale, AdaptiveScale) and has_targets(service.scale):
+            wanted = service.scale.clamp(current.wanted)  # a lower `max` does not end the load
         wanted = wanted or service.initial_replicas if isinstance(service.scale, PerNodeScale) else wanted
     if current is not None and current.wanted == wanted:
         return current
