@@ -216,9 +216,8 @@ async def test_a_service_scales_up_down_and_to_zero(tmp_path: Path) -> None:
             await cluster.admission.scale("shop", "web", wanted)
             await cluster.settled("shop", "ready" if wanted else "stopped")
             live = [view.allocation for view in cluster.deployments.allocations("shop")]
-            assert sorted(allocation.replica for allocation in live if allocation.desired == "running") == list(
-                range(1, wanted + 1)
-            )
+            staying = [one.replica for one in live if one.desired == "running" and not one.is_leaving]
+            assert sorted(staying) == list(range(1, wanted + 1))
         await cluster.admission.scale("shop", "web", 4)
         await cluster.admission.admit(shop())  # a deploy restores the fixed scale of the file
         await cluster.settled("shop")
