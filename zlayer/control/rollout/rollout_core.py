@@ -56,7 +56,7 @@ from zlayer.control.rollout.service_core import (
     leaves_broken_disk,
     must_wait,
 )
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.records import RolloutRecord
 
 _BROKEN_DISK = "the disk of its node does not work"
@@ -65,11 +65,13 @@ _DRAINED = "its node is drained"  # reason for which a replica stops
 
 class Create(msgspec.Struct, frozen=True):
     """Create an allocation for replica number `replica` of the current revision. `is_prepared`: it starts when it is
-    released, since another replica still runs in its place, or it waits for something else."""
+    released, since another replica still runs in its place, or it waits for something else. `copy_of`: it runs the
+    revision of this allocation instead (stand_in_core.py)."""
 
     replica: int
     is_prepared: bool = False
     waits_for: str = ""
+    copy_of: Allocation | None = None
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -308,7 +310,8 @@ def _stop_order(view: AllocationView, state: ServiceState) -> tuple[bool, ...]:
     """Sort key for old replicas: those that serve nobody stop first; equal ones in order of their numbers."""
     node = view.allocation.node
     is_elsewhere = state.yields_on not in (None, node)
-    return is_healthy(view), not is_untried(view, state), node not in state.drained | state.broken, is_elsewhere
+    is_on_good_node = node not in state.drained | state.broken
+    return node is not None, is_healthy(view), not is_untried(view, state), is_on_good_node, is_elsewhere
 
 
 def _is_unprepared(view: AllocationView) -> bool:
