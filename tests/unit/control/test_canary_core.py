@@ -382,6 +382,14 @@ def test_the_proven_revision_grows_during_a_canary_and_is_replaced_afterwards() 
     assert (world.count("old"), world.count("new")) == (0, 4)
 
 
+def test_a_canary_grows_with_the_service_so_that_it_can_carry_its_share() -> None:
+    world = proven_world(1, msgspec.structs.replace(CANARY, weight_percent=50))
+    world.settle()
+    world.wanted = 8
+    world.settle()
+    assert (world.count("old"), world.count("new"), world.rollout.canary.is_running) == (5, 4, True)
+
+
 def test_the_proven_revision_grows_during_a_pause() -> None:
     world = proven_world(3, canary=None)
     world.turn()

@@ -144,7 +144,7 @@ def _evaluate_canary(
     if rules is None or not replicas.old:
         return msgspec.structs.replace(record, canary=msgspec.structs.replace(canary, passed_at=now), message=""), ""
     new = {view.allocation.id for view in replicas.new}
-    canary = _add_traffic(canary, new, state.stats)
+    canary = _add_traffic(_grow(canary, state, replicas), new, state.stats)
     if rules.max_p99_ratio is not None:
         canary = _add_latencies(canary, new, {view.allocation.id for view in replicas.old}, state.stats)
     if canary.routed_at is None and sum(is_ready(view, state.stats) for view in replicas.new) >= canary.replicas:
@@ -161,6 +161,15 @@ def _evaluate_canary(
             return msgspec.structs.replace(record, canary=passed, progress_at=now, message=""), ""
         canary = msgspec.structs.replace(canary, is_waiting=True)
     return msgspec.structs.replace(record, canary=canary, message=_describe_canary(canary, rules, state.deployment)), ""
+
+
+def _grow(canary: CanaryRecord, state: ServiceState, replicas: _Replicas) -> CanaryRecord:
+    """Return the canary with its share of the places that a scale-up has added, since its share of requests stays."""
+    if canary.is_in_place or state.spec is None:
+        return canary
+    places = state.wanted + state.spec.update.max_parallel - len(replicas.old)
+    count = min(places, math.ceil(state.wanted * canary.weight_percent / 100))
+    return msgspec.structs.replace(canary, replicas=count) if count > canary.replicas else canary
 
 
 def _why_failed(
