@@ -11,6 +11,7 @@ from rig.security.issuer import Issuer
 from rig.security.signing_in import cluster_for
 from rig.waiting import until
 
+from zlayer.model.cluster import TokenRecord
 from zlayer.model.security.access import RevokedRecord, TrustRequest
 
 ACCESS = "/api/v1/access"
@@ -115,6 +116,16 @@ async def test_a_key_is_named_although_the_key_between_was_removed(person):
     await person.remote.plane.access.revoke(between, "bob")
     warnings = (await person.zlayer("access", "key", "rm", "bob")).err
     assert (f"key rm {id_of(person, last)}" in warnings, "rotate --revoke-all" in warnings) == (True, True)
+
+
+async def test_the_unused_join_tokens_of_a_removed_key_are_named(person):
+    await create(person, "key", "bob")
+    plane, now = person.remote.plane, person.remote.plane.clock.now()
+    for id_, by, life_s in (("own", "bob", 600), ("expired", "bob", -1), ("other", "eve", 600)):
+        record = TokenRecord(id=id_, made_at=now - 60, expires_at=now + life_s, by=by)
+        await plane.cache.write(plane.tables, (), (plane.tables.tokens.op_put(id_, record),))
+    warnings = (await person.zlayer("access", "key", "rm", "bob")).err
+    assert re.findall(r"zlayer token rm (\w+)", warnings) == ["own"]
 
 
 async def test_ids_of_other_things_are_refused_and_an_unknown_one_gets_a_warning(person):

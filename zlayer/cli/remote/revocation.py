@@ -8,6 +8,7 @@ import click
 
 from zlayer.cli.output import printable
 from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.model.cluster_api import TokenView
 from zlayer.model.security.access import AccessTokenView, ApiKeyView, RevokedToken, RevokeTokenRequest
 
 _PATH = "/api/v1/access"
@@ -25,6 +26,7 @@ class Credentials:
             if exc.status != http.HTTPStatus.METHOD_NOT_ALLOWED:  # a server before 0.5.0
                 raise
             self._tokens = []
+        self._join_tokens = client.get("/api/v1/tokens", list[TokenView])
 
     def revoke(self, text: str, *, is_key: bool) -> None:
         """Revoke the credential with this ID or text, or the key with this name. `is_key`: it must be a key."""
@@ -58,4 +60,7 @@ class Credentials:
             if (revoked.id in token.made_with or token.name == text) and token.ends_with.key != revoked.id:
                 yield f"the token of {token.name}, created by {token.by}, still works: zlayer access revoke {token.id}"
         if removed is not None and "admin" in removed.roles:
+            for join_token in self._join_tokens:  # it records only the name of its creator
+                if join_token.state == "unused" and join_token.by == removed.name:
+                    yield f"a join token, created by {join_token.by}, still works: zlayer token rm {join_token.id}"
             yield "if this key created tokens before zlayer 0.5.0, they still work: zlayer access rotate --revoke-all"
