@@ -25,7 +25,7 @@ from zlayer.data.backups.data_core import (
 from zlayer.data.backups.recovery_core import Holdings, is_due
 from zlayer.data.backups.repositories import repository_password
 from zlayer.errors import InvalidError
-from zlayer.model.deployment import BackupKeep, BackupPolicy, Command, StandbyPolicy
+from zlayer.model.deployment import BackupKeep, BackupMethod, BackupPolicy, Command, StandbyPolicy
 from zlayer.model.storage.data import (
     NO_TARGET,
     DataBackup,
@@ -248,6 +248,18 @@ def test_expired_backups_are_those_that_no_period_keeps() -> None:
     assert 7 + 3 + 4 <= len(kept) <= 2 + 7 + 4 + 6
     assert len(expired_backups(backups, BackupKeep(daily=0, weekly=0, monthly=0), START)) == 798
     assert expired_backups(backups[700:701], BackupKeep(daily=0, weekly=0, monthly=0), START) == []
+
+
+@pytest.mark.parametrize("method", ["files", "postgres"])
+def test_the_last_backup_of_a_volume_stays_for_the_longest_period(method: BackupMethod) -> None:
+    def make_backup(age_days: float, *volumes: str) -> DataBackup:
+        parts = tuple(DataPart(name=name, file=name) for name in volumes)
+        made = DataBackup(id=str(age_days), deployment="a", service="b", method=method, made_at=START - age_days * DAY)
+        return msgspec.structs.replace(made, **{"parts" if method == "files" else "files": parts})
+
+    backups = [make_backup(0, "data"), make_backup(3, "data", "uploads"), make_backup(4, "data", "uploads")]
+    assert expired_backups(backups, BackupKeep(daily=0, weekly=1, monthly=0), START) == backups[2:]
+    assert expired_backups(backups, BackupKeep(daily=0, weekly=1, monthly=0), START + 5 * DAY) == backups[1:]
 
 
 def test_only_services_with_data_and_without_a_word_about_backups_are_unprotected() -> None:

@@ -403,7 +403,8 @@ def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> 
 
 def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float) -> Sequence[DataBackup]:
     """Return the backups of one service to remove. The newest one, the newest proven one, and all of the last 24
-    hours are never removed."""
+    hours are never removed. The last backup of a volume that the service no longer mounts stays for the longest period
+    of `keep`: no later backup replaces it, but the service's other data in it must expire some day."""
     newest_first = sort_backups(backups, now)
     proven = [backup for backup in newest_first if backup.proof is not None and not backup.proof.problem]
     healthy = [backup for backup in proven if backup.proof is not None and backup.proof.is_healthy]
@@ -411,10 +412,21 @@ def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float)
     kept = {backup.id for backup in newest_first if backup.made_at > now - DAY_S}
     for count, period in ((keep.daily, "%Y-%j"), (keep.weekly, "%G-%V"), (keep.monthly, "%Y-%m")):
         kept |= _newest_of_periods(newest_first, count, period)
+    longest_s = max(keep.daily, 7 * keep.weekly, 31 * keep.monthly) * DAY_S
+    kept |= _newest_of_volumes(backup for backup in newest_first if backup.made_at > now - longest_s)
     copies = [
         DataCopy(kind="backup", is_only_copy=one.id in newest, is_superseded=one.id not in kept) for one in newest_first
     ]
     return [backup for backup, copy in zip(newest_first, copies, strict=True) if decide_deletion(copy) == "delete"]
+
+
+def _newest_of_volumes(newest_first: Iterable[DataBackup]) -> set[str]:
+    """Return the IDs of the newest backup of each volume and bind mount."""
+    newest: dict[tuple[str, ...], str] = {}
+    for backup in newest_first:
+        for part in backup.parts if backup.method in FILE_METHODS else backup.files:
+            newest.setdefault(part.volume, backup.id)
+    return set(newest.values())
 
 
 def _newest_of_periods(newest_first: Iterable[DataBackup], count: int, period: str) -> set[str]:
