@@ -113,12 +113,8 @@ def ship(
 ) -> int:
     """Build the images of a project, send them to the node, deploy, and print the URL.
 
-    FILE is a deployment file, a compose file, a Dockerfile or a folder. Without FILE, it is the first of zlayer.yaml,
-    compose.yaml, Dockerfile and index.html here. From the last three, zlayer.yaml is written; --host and --port are
-    for that. A compose file is read again each time. A folder with index.html becomes a static site, and needs no
-    builder. An app for Node.js, Python or Go needs none of these files: zlayer.Dockerfile and zlayer.yaml are written
-    once, with its workers, databases and volumes, and stay if the build fails. --yes gives it the values of .env,
-    except the addresses of existing databases.
+    FILE is a deployment file, a compose file, a Dockerfile or a folder; by default, this folder. An app for Node.js,
+    Python or Go needs no Dockerfile. Exits as `zlayer deploy` does. The guide is docs/ship.md.
 
     \b
     Examples:
@@ -130,24 +126,6 @@ def ship(
       zlayer ship ./dist --host docs.example.com
       zlayer ship shop.yaml --builder podman
       zlayer ship --builder build-1
-
-    Without Docker, Podman, Buildah or nerdctl on this machine, a node with the label `builder` builds the images.
-
-    The server keeps what you lack: the values of a missing .env, secrets, and mounted files that git ignores. The
-    command lists what it keeps and changes, and stops if a deploy that began later has finished first. To
-    take back a secret that you gave, empty it and agree. --yes agrees; it also sends files from outside of the
-    repository, shares production's ignored files with environments, and ships an incomplete checkout.
-
-    Exits as `zlayer deploy` does. When a build fails, nothing is deployed.
-
-    Each build warns if the Dockerfile copies files with passwords: .env, .env.*, *.env, *.secrets, each env_file and
-    secret of the compose file, secrets of the build, and a deployment file with passwords in `env`. If the build or the
-    deploy is refused, no file is written. --dry-run lists each image as changed, because it does not build.
-
-    After a first deploy, the command waits up to 30 s for the certificate, requests the URL, and warns if it gets no
-    answer or a status of 400 or more. It also checks where the app listens, and gives a volume to a database that
-    the app has created outside of volumes. A later ship stops before it would delete data there, also with --yes, if
-    the service has the field `disposable`; else it warns.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # a build stops, too
     if preview is not None and (environment or images_from or not preview):
