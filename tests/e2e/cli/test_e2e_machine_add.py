@@ -89,8 +89,10 @@ def test_two_empty_servers_become_a_cluster(tmp_path: Path, laptop: Laptop) -> N
         joined = {"Web-2  joined prod as web-2", "Web-2  is web-2 in prod"}
         assert set(plain(done.text)[-2:]) - joined == {f"Web-2  {TRIP}"}, done.text
         assert re.search(r"web-2 .* disk=ssd", laptop.zlayer("node", "ls").text)
+        assert laptop.zlayer("backup", "target", "add", "local", "/var/backups/zlayer").code == 0
         again = laptop.add(f"ubuntu@{NET}.2")
         assert (again.code, again.text.endswith(f"{NET}.2  is web-2 in prod\n")) == (0, True), again.text
+        assert "warning: the backup target local is the folder /var/backups/zlayer" in again.text
 
 
 @pytest.mark.long

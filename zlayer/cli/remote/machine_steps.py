@@ -28,6 +28,7 @@ from zlayer.cli.remote.machine_questions import ask_for_terms, equip_builder, of
 from zlayer.cli.remote.machine_setup import MachineSetup
 from zlayer.cli.remote.machine_trip import running_test_site, visit_ports
 from zlayer.cli.remote.release import ReleaseSource
+from zlayer.cli.storage import backup_target
 from zlayer.client.address import transport_to
 from zlayer.client.api_client import ApiClient, ApiError, node_path
 from zlayer.client.contexts import Context, edit_contexts, read_contexts
@@ -38,6 +39,7 @@ from zlayer.model.api import LabelRequest, NodeView, SettingView
 from zlayer.model.cluster import JOIN_PORT, LINK_PORT, MESH_PORT, OPEN_SERVER_PORTS, SERVER_PORTS
 from zlayer.model.cluster_api import ClusterView, NewToken, NodeDetails, NodeSummary, TokenRequest
 from zlayer.model.etcd_versions_core import check_joining_version
+from zlayer.model.storage.data import BackupTarget
 
 PORTS = {"http_port": 80, "https_port": 443}
 TOKEN_LIFE_S = 900.0
@@ -115,6 +117,7 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         _say(setup, describe_machine(setup.machine))
         check_machine(setup.machine, [int(str(settings[name].value)) for name in PORTS])
         is_older = is_older_there(setup.machine, setup.version)
+        _warn_of_folder_targets(cluster)
         own = setup.machine.node
         member = next((node for node in nodes if own is not None and node.id == own.id), None)
         if member is not None:
@@ -142,6 +145,17 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         _try_machine(setup, cluster, name)
         if options.is_server:
             _remember_server(setup, cluster, name, context_name)
+
+
+def _warn_of_folder_targets(cluster: ApiClient) -> None:
+    """Warn of backup targets that may exist on one machine only: each node writes its own services' backups."""
+    for target in cluster.get(backup_target.PATH, list[BackupTarget]):
+        if target.address.startswith("/"):
+            click.echo(
+                f"warning: the backup target {target.name} is the folder {printable(target.address)}. All nodes must "
+                "share it. Mount it on this machine, too, or use a bucket: zlayer backup target add",
+                err=True,
+            )
 
 
 def _remember_server(setup: MachineSetup, cluster: ApiClient, name: str, context_name: str) -> None:
