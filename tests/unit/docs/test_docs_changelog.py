@@ -14,3 +14,8 @@ PARTS = ["What to do when upgrading", "New", "Corrected results", "Known issues"
 def test_a_release_has_its_parts_in_order(version: str) -> None:
     parts = re.findall(r"^### (.*)", RELEASES[version], re.MULTILINE)
     assert parts == [part for part in PARTS if part in parts]
+
+
+def test_known_issues_are_listed_only_in_the_manual() -> None:
+    [section] = re.findall(r"^### Known issues\n(.*?)^## ", CHANGELOG.read_text(), re.MULTILINE | re.DOTALL)
+    assert section.strip() == "The manual has [the current list](docs/known-issues.md)."
