@@ -56,6 +56,9 @@ DEPLOY = medians("lifecycle-compose", "stack-deploy", "compose")
 STACK_MEMORY = medians("lifecycle-compose", "stack-idle-memory", "compose")
 BESIDE_IMAGES = medians("visitors", "chromium-images", "haproxy", "caddy", "nginx")
 SMALL_REQUEST = medians("proxy", "tls13-128", "nginx-1.26")
+WAVES = medians("scaling", "waves-seconds", "knative-model", "hpa-model")
+HALF_LOAD, OVERLOAD = (medians("scaling-sites", f"sites-{load}-p95", "haproxy-backup") for load in ("half", "overload"))
+SITES = (HALF_LOAD[0], OVERLOAD[0], HALF_LOAD[1], OVERLOAD[1])
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
 ADDRESSES, SERVICES = (IPv4Network(text) for text in (NetworkConfig().overlay_prefix4, NetworkConfig().service_prefix4))
 MAX_NODES = (ADDRESSES.num_addresses - SERVICES.num_addresses) // 256 - 1  # a /24 for each, except the first
@@ -63,6 +66,8 @@ QUOTES = [
     ("README.md", "| {:.1f} s | Docker Compose with Traefik: {:.1f} s |".format(*DEPLOY)),
     ("README.md", "| {:.0f} MB | Docker Compose with Traefik: {:.0f} MB |".format(*STACK_MEMORY)),
     ("README.md", quoted_faults()),
+    ("README.md", "| {:.1f} s | models of Knative: {:.1f} s, and Kubernetes' HPA: {:.0f} s |".format(*WAVES)),
+    ("README.md", "| {:.0f} ms; {:.0f} ms | haproxy with far backups: {:.0f} ms; {:,.0f} ms |".format(*SITES)),
     ("README.md", "| {:.2f} s | haproxy: {:.1f} s; Caddy: {:.1f} s; nginx: {:.1f} s |".format(*BESIDE_IMAGES)),
     ("README.md", "| {:.0f} µs | nginx 1.26: {:.0f} µs |".format(*SMALL_REQUEST)),
     ("docs/operate.md", f"{median('lifecycle-compose', 'stack-idle-cpu'):.1f} % for a Compose project"),
