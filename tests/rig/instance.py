@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
+from rig import janitor
 from rig.images import NOBODY, PORT, registry_storage, start_registry
 from rig.namespaces import Namespaces
 from rig.node.cgroups import cgroups_of
@@ -44,6 +45,8 @@ class Instance:
         self.tag = f"zt{secrets.token_hex(3)}"
         self._own_space = self.space = Namespaces()
         self.base = Path(tempfile.mkdtemp(prefix=f"{self.tag}-", dir="/var/tmp"))
+        self._names = self.tag, str(self.base)
+        janitor.register("instance", *self._names)
         self.base.chmod(0o755)
         self.run = Path("/run") / self.tag
         self.data = self.base / "data"
@@ -87,13 +90,10 @@ class Instance:
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             self._own_space.close()
-            self._kill_all(self.container_pids)
-            with contextlib.suppress(OSError):  # the error of `uninstall` is the one to report
-                self._remove_cgroups()
+            remove_instance_remains(self.tag, self.base)
+            janitor.unregister("instance", *self._names)
             if self._registry is not None:
                 self._registry.wait(timeout=10)
-            shutil.rmtree(self.base, ignore_errors=True)
-            shutil.rmtree(self.run, ignore_errors=True)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
@@ -238,7 +238,7 @@ class Instance:
         """Leave what a power cut leaves: no processes, links, namespaces and mounts, and a different boot id. `keeps`:
         a mount that stays."""
         assert self.server is None
-        self._kill_all(lambda: {*self.space.processes(), *self.container_pids()} - self._registry_pids())
+        _kill_all(self.tag, lambda: {*self.space.processes(), *self.container_pids()} - self._registry_pids())
         script = (
             f"grep -o '[^ ]*{self.tag}[^ ]*' /proc/self/mountinfo | grep ^/ | grep -vx '{keeps}' | sort -r |"
             " xargs -r -n1 umount -l 2>/dev/null;"
@@ -250,36 +250,12 @@ class Instance:
             if path.name != "boot_id":
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
         (self.run / "boot_id").write_text("00000000-0000-0000-0000-000000000000\n")
-        self._remove_cgroups()
-
-    def _kill_all(self, list_pids: Callable[[], set[int]]) -> None:
-        for folder in cgroups_of(self.tag):
-            for state in folder.rglob("zl-*/freezer.state"):  # on cgroup v1, a signal does not kill a frozen process
-                state.write_text("THAWED")
-        for _ in range(50):
-            left = list_pids()
-            for pid in left:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-            if not left:
-                break
-            time.sleep(0.05)
-
-    def _remove_cgroups(self) -> None:
-        for folder in cgroups_of(self.tag):
-            for inner in sorted(folder.rglob("*"), reverse=True):
-                if inner.is_dir():
-                    inner.rmdir()
-            folder.rmdir()
+        _remove_cgroups(self.tag)
 
     def container_pids(self) -> set[int]:
         """Return the processes in containers: these have other namespaces, but belong to the instance's control
         groups."""
-        found: set[int] = set()
-        for group in [group for folder in cgroups_of(self.tag) for group, _, _ in os.walk(folder)]:
-            with contextlib.suppress(OSError):  # the group was removed meanwhile
-                found.update(map(int, Path(group, "cgroup.procs").read_text().split()))
-        return found
+        return _list_container_pids(self.tag)
 
     def _registry_pids(self) -> set[int]:
         assert self._registry is not None
@@ -413,3 +389,42 @@ def _answer(
         return Answer(answer.status, named, answer.read())
     finally:
         connection.close()
+
+
+def remove_instance_remains(tag: str, base: Path) -> None:
+    """Kill an instance's containers, and remove its control groups and folders. Its node must have exited."""
+    _kill_all(tag, lambda: _list_container_pids(tag))
+    with contextlib.suppress(OSError):  # the error of `uninstall` is the one to report
+        _remove_cgroups(tag)
+    shutil.rmtree(base, ignore_errors=True)
+    shutil.rmtree(Path("/run") / tag, ignore_errors=True)
+
+
+def _kill_all(tag: str, list_pids: Callable[[], set[int]]) -> None:
+    for folder in cgroups_of(tag):
+        for state in folder.rglob("zl-*/freezer.state"):  # on cgroup v1, a signal does not kill a frozen process
+            state.write_text("THAWED")
+    for _ in range(50):
+        left = list_pids()
+        for pid in left:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        if not left:
+            break
+        time.sleep(0.05)
+
+
+def _remove_cgroups(tag: str) -> None:
+    for folder in cgroups_of(tag):
+        for inner in sorted(folder.rglob("*"), reverse=True):
+            if inner.is_dir():
+                inner.rmdir()
+        folder.rmdir()
+
+
+def _list_container_pids(tag: str) -> set[int]:
+    found: set[int] = set()
+    for group in [group for folder in cgroups_of(tag) for group, _, _ in os.walk(folder)]:
+        with contextlib.suppress(OSError):  # the group was removed meanwhile
+            found.update(map(int, Path(group, "cgroup.procs").read_text().split()))
+    return found

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from rig import janitor
 from zlayer.base.privileges import check_privileges
 
 CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
@@ -64,6 +65,8 @@ class Namespaces:
             check_privileges("this test")
             raise AssertionError("cannot create the namespaces of a test")
         self.pid = self._holder.pid
+        self._names = str(self.pid), _identify(self.pid)
+        janitor.register("namespaces", *self._names)
 
     def enter(self, argv: Sequence[str]) -> list[str]:
         """Return the command that runs `argv` in both namespaces."""
@@ -112,29 +115,22 @@ class Namespaces:
 
     def processes(self) -> list[int]:
         """Return the pids of all processes in the network or mount namespace, except the holder."""
-        inside = {_ns(self.pid, "net"), _ns(self.pid, "mnt")} - {""}
-        found = []
-        for entry in Path("/proc").iterdir():
-            if not entry.name.isdigit() or int(entry.name) == self.pid:
-                continue
-            if {_ns(int(entry.name), "net"), _ns(int(entry.name), "mnt")} & inside:
-                found.append(int(entry.name))
-        return found
+        return _list_processes(self.pid)
 
     def close(self) -> None:
         """Kill all processes inside (the test started all of them), then the holder."""
-        for _ in range(50):
-            left = self.processes()
-            for pid in left:
-                try:
-                    os.kill(pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    continue
-            if not left:
-                break
-            time.sleep(0.02)
+        _kill_processes(self.pid)
         self._holder.kill()
         self._holder.wait()
+        janitor.unregister("namespaces", *self._names)
+
+
+def kill_abandoned(holder: int, identity: str) -> None:
+    """Close the namespaces of a test process that has exited, unless their holder's pid was reused."""
+    if identity and _identify(holder) == identity:
+        _kill_processes(holder)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(holder, signal.SIGKILL)
 
 
 @contextlib.contextmanager
@@ -151,6 +147,31 @@ def loopback_only() -> Iterator[None]:
             _setns(own)
     finally:
         os.close(own)
+
+
+def _list_processes(holder: int) -> list[int]:
+    inside = {_ns(holder, "net"), _ns(holder, "mnt")} - {""}
+    pids = (int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit())
+    return [pid for pid in pids if pid != holder and {_ns(pid, "net"), _ns(pid, "mnt")} & inside]
+
+
+def _kill_processes(holder: int) -> None:
+    for _ in range(50):
+        left = _list_processes(holder)
+        for pid in left:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        if not left:
+            break
+        time.sleep(0.02)
+
+
+def _identify(pid: int) -> str:
+    """Return the start time of a process (proc_pid_stat(5), field 22); empty: it has exited."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
+    except OSError:
+        return ""
 
 
 def _setns(descriptor: int) -> None:

@@ -185,7 +185,8 @@ def fork_for(channel: socket.socket) -> list[str]:
                 return options["argv"]
             os.write(ending, b"%d" % child)
             _, status = os.waitpid(child, 0)
-            os.write(ending, b"%d" % os.waitstatus_to_exitcode(status))
+            with contextlib.suppress(BrokenPipeError):  # the test process was killed
+                os.write(ending, b"%d" % os.waitstatus_to_exitcode(status))
             os._exit(0)
         for one in descriptors:
             os.close(one)
