@@ -22,7 +22,7 @@ def is_running(view: AllocationView) -> bool:
         return False
     if allocation.desired != "running" or view.silent_since is not None:
         return False
-    return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
+    return status.attempt == allocation.attempt and status.phase == "running" and not (status.frozen or status.hold)
 
 
 def keeps_requests(view: AllocationView, service: Service) -> bool:
@@ -39,6 +39,12 @@ def is_being_replaced(views: Sequence[AllocationView]) -> bool:
     replicas = [view for view in views if not view.allocation.run]
     staying = [view for view in replicas if _is_staying(view)]
     return len(staying) < len(replicas) and (not staying or any(map(is_coming, staying)))
+
+
+def expects_replicas(views: Iterable[AllocationView], wanted: int) -> bool:
+    """Return whether some of the `wanted` replicas are starting, or are about to be created. Replicas that have failed
+    or fit on no node are not expected."""
+    return sum(_is_staying(view) and not is_coming(view) for view in views) < wanted
 
 
 def has_network(view: AllocationView, owners: Iterable[AllocationView]) -> bool:

@@ -9,6 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from zlayer.control.diagnosis.capacity_core import advise_capacity
 from zlayer.control.diagnosis.needs_core import Needs
 from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.control.diagnosis.reasons_core import place_of, read_exit
@@ -169,6 +170,11 @@ def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
         return ""
     if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # the node froze the replicas
         return "paused for a backup"
+    kinds = {condition.kind for condition in service.conditions}
+    if "old-data" in kinds:
+        return ""
+    if "log-uncompared" in kinds:
+        return "waiting for the position of its standby"
     # After each change of a replica's status, the proxies confirm a new routing
     return "waiting for the proxy" if not has_outages and all(one.health == "healthy" for one in unready) else ""
 
@@ -209,7 +215,7 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             yield error(
                 summary=f"{name} gets more requests than it can answer",
                 cause=rush,
-                command=advise("too-many-requests", replace(place, count=service.desired_replicas * 2)),
+                command=advise_capacity("too-many-requests", records, service.name),
             )
         elif ready and reports:
             is_hanging = all(endpoint.unanswered > endpoint.errors for _, endpoint in reports)

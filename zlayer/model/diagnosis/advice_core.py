@@ -15,6 +15,9 @@ from zlayer.model.diagnosis.conditions import Condition, ConditionSeverity
 
 UNKNOWN_DEPLOY = "zlayer deploy FILE"
 TOO_LARGE_FIX = "reduce `resources`, or add a larger node"
+# For an overloaded service that `zlayer scale` cannot give another replica; `{p}` is a `Place`
+RAISE_MAX = "raise `scale.max` of {p.name}, then: {p.deploy}"
+RAISE_RESOURCES = "give {p.name} more workers or `resources`, then: {p.deploy}"
 PROGRESS = "progress"  # the step of the kinds that sum up a service; other conditions have the details
 _SEVERITIES = get_args(ConditionSeverity)
 
@@ -186,6 +189,8 @@ KINDS: Mapping[str, Kind] = {
     ),
     "server-error": Kind("health", "note", _LOGS, may_follow=True),
     # The way of requests to it
+    "log-uncompared": Kind("routing", "waits"),
+    "old-data": Kind("routing", "wrong"),
     "not-routed": Kind("routing", "waits"),
     "unreached": Kind("routing", "note"),
     "port-in-use": Kind("listener", "wrong", "free the port, or change `listen` of the endpoint, then: {p.deploy}"),

@@ -14,7 +14,7 @@ from zlayer.control.status.state_core import JOB_STATES, SERVICE_STATES
 from zlayer.control.status.why_core import explain_deployment, explain_service
 from zlayer.model.allocation import Answer
 from zlayer.model.api import CertificateView
-from zlayer.model.deployment import ImageSpec, Rate, Resources, Service, Volume
+from zlayer.model.deployment import AdaptiveScale, ImageSpec, PerNodeScale, Placement, Rate, Resources, Service, Volume
 from zlayer.model.diagnosis.advice_core import KINDS
 from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
@@ -204,6 +204,8 @@ CASES: dict[str, tuple[Shop, str]] = {
     "answers-error": (with_replica({"error": ANSWER}), "zlayer rollout undo shop"),
     "unanswered": (with_replica({"error": replace(ANSWER, status=0), "is_unconfirmed": True}), "to wait longer"),
     "server-error": (with_replica({"error": replace(ANSWER, is_failure=False)}), "zlayer logs shop/web/1"),
+    "log-uncompared": (with_replica({"hold": "uncompared"}), ""),
+    "old-data": (with_replica({"hold": "behind"}), "deploy once without `standby`"),
     "not-routed": (Shop(WEB).report(routing_revision=1), ""),
     "unreached": (inspected(Shop(WEB).change(stats=(STATS, replace(STATS, node="n2", unreached=(NODE.id,))))), "51420"),
     "port-in-use": (Shop(WEB).report(unbound=(("0.0.0.0", 8080, "in use"),)), "free the port"),
@@ -271,6 +273,24 @@ def test_status_why_and_a_failed_deploy_give_the_same_fix(kind: str) -> None:
     assert explain_deployment(evidence).fix == state.deployment.fix == fix
     assert _failure("shop", 2, state, 1.0, has_timeout=False).fix.startswith(fix) or state.services[0].awaits_decision
     assert verdict_of(state).state == "good" or verdict_of(state).fix == fix
+
+
+@pytest.mark.parametrize(
+    ("fields", "wanted", "fix"),
+    [
+        ({"scale": AdaptiveScale(max=10)}, 2, "zlayer scale shop/web 4"),
+        ({"scale": AdaptiveScale(max=3)}, 2, "zlayer scale shop/web 3"),
+        ({"scale": AdaptiveScale(max=2)}, 2, "raise `scale.max` of web, then: zlayer ship"),
+        ({"scale": PerNodeScale()}, 1, "give web more workers or `resources`, then: zlayer ship"),
+        ({"placement": Placement(singleton=True)}, 1, "give web more workers or `resources`, then: zlayer ship"),
+    ],
+)
+def test_an_overloaded_service_is_advised_only_a_number_of_replicas_that_it_may_have(
+    fields: dict[str, Any], wanted: int, fix: str
+) -> None:
+    spec, scales = service(**fields), {"web": ScaleRecord(wanted=wanted, by="spec", reason="", at=2.0)}
+    for shop in (with_replica(UNHEALTHY | {"is_overloaded": True}, spec), Shop(spec).report(traffic=RUSH)):
+        assert explain_service(shop.change(scales=scales).evidence(), "web").fix == fix
 
 
 STATES = {
