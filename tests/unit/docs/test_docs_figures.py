@@ -40,6 +40,12 @@ def quoted_faults():
     return f"{'none' if failed == '0' else failed} of {about} requests failed during {times} upgrades"
 
 
+def quoted_failover():
+    text = (ROOT / "benchmarks" / "README.md").read_text()
+    [seconds] = re.findall(r"^\| the database's machine loses power \| (\d+) .*\| (\d+) ", text, re.MULTILINE)
+    return "| {} s | Patroni: {} s |".format(*seconds)
+
+
 def pull_row(program, form):
     names = ("pull-8x64m", "pull-40-small", "repull-one-changed")
     return " | ".join(form.format(case("images", name)["beside"]["cpu s"][program]["median"]) for name in names)
@@ -70,7 +76,9 @@ QUOTES = [
     ("README.md", "| {:.0f} ms; {:.0f} ms | haproxy with far backups: {:.0f} ms; {:,.0f} ms |".format(*SITES)),
     ("README.md", "| {:.2f} s | haproxy: {:.1f} s; Caddy: {:.1f} s; nginx: {:.1f} s |".format(*BESIDE_IMAGES)),
     ("README.md", "| {:.0f} µs | nginx 1.26: {:.0f} µs |".format(*SMALL_REQUEST)),
-    ("docs/operate.md", f"{median('lifecycle-compose', 'stack-idle-cpu'):.1f} % for a Compose project"),
+    ("README.md", quoted_failover()),
+    ("docs/operate.md", f"| {STACK_MEMORY[0]:.0f} MB, with the containers' monitors"),
+    ("docs/operate.md", f"and {median('lifecycle-compose', 'stack-idle-cpu'):.1f} % of a core |"),
     ("README.md", f"{MAX_NODES} nodes; {SCHEDULER.addresses_of_node} containers on each node"),
     ("docs/comparison.md", f"it uses {MEMORY} |"),
     ("docs/operate.md", f"{MEMORY} of memory and {median('api', 'idle-20-services-cpu'):.1f} % of a core"),
