@@ -2,6 +2,7 @@
 clock."""
 
 import asyncio
+import contextlib
 import signal
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -171,6 +172,37 @@ async def test_a_dead_member_is_skipped(etcd: Etcd) -> None:
     async with EtcdStore((nobody, etcd.place), lambda: etcd.tls, LIMITS) as store:
         assert await store.put("k", b"1")
         assert store.client.endpoint == etcd.place
+
+
+async def test_a_watch_leaves_a_stalled_member_with_the_calls(etcd: Etcd) -> None:
+    """A member whose disk hangs keeps its connections, but reports no changes."""
+    await etcd.empty()
+    is_stalled, relays = False, []
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            while data := await reader.read(65536):
+                if not is_stalled:
+                    writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answers, requests = await asyncio.open_connection(*etcd.place.split(":"))
+        relays.extend(map(asyncio.create_task, (forward(reader, requests), forward(answers, writer))))
+
+    async with await asyncio.start_server(relay, "127.0.0.1") as server:
+        endpoints = (f"127.0.0.1:{server.sockets[0].getsockname()[1]}", etcd.place)
+        async with (
+            EtcdStore(endpoints, lambda: etcd.tls, LIMITS) as store,
+            store.watch("k", from_revision=2) as changes,
+        ):
+            await store.put("k", b"1")
+            await anext(changes)
+            is_stalled, waiting = True, asyncio.create_task(anext(changes))
+            await store.get("k")
+            await store.put("k", b"2")
+            async with asyncio.timeout(4):  # before gRPC's keepalive, which a real member would answer
+                assert (await waiting).events[0].kv.value == b"2"
+        await asyncio.gather(*relays, return_exceptions=True)
 
 
 async def test_an_unanswered_write_is_reported_as_possibly_done(own_etcd: Etcd) -> None:

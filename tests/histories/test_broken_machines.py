@@ -89,6 +89,21 @@ async def test_old_data_gets_no_clients_while_the_standby_is_absent(world, roles
     assert (await settle(world))[1] == set()
 
 
+@in_world("three servers")
+async def test_accepted_old_data_stays_in_service_when_it_gets_a_standby_again(world, roles) -> None:
+    await boot_old_primary(world, roles, stays_off=roles["standby"])
+    await asyncio.sleep(200)
+    await world._send(without="standby")
+    await asyncio.sleep(30)
+    begun_at = world.now()
+    await world._send()
+    await asyncio.sleep(60)
+    await world.repair("")
+    await settle(world)
+    assert longest_pause_s(world.acks, roles["primary"], begun_at, world.now()) < 10
+    await check_all_rows_are_kept(world)
+
+
 async def let_both_have_commits(world, roles) -> set[int]:
     """The state is as old as the primary's snapshot, so the primary serves until its standby returns."""
     record = world.cache.find(world.tables.standbys, *KEY).value

@@ -19,7 +19,7 @@ from zlayer.control.rollout.rollout_core import (
     Yield,
     next_rollout_step,
 )
-from zlayer.control.rollout.service_core import ServiceState
+from zlayer.control.rollout.service_core import Origin, ServiceState
 from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import Canary, ImageSpec, Service, Update, Volume
@@ -77,6 +77,7 @@ class World:
             can_roll_back=True,
             proven=self.proven,
             repeatable=self.proven,
+            last_good=Origin(1, "old"),
             is_autoscaled=self.is_autoscaled,
         )
 
@@ -406,6 +407,14 @@ def test_load_gets_proven_replicas_until_a_new_one_is_available(is_autoscaled: b
     numbers = [action.replica for action in world.turn().actions if isinstance(action, Create)]
     assert (world.count("old"), world.count("new")) == counts
     assert sorted(numbers) == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("wanted", "counts"), [(1, (0, 1)), (6, (6, 1))])
+def test_a_burst_at_a_stopped_service_gets_proven_replicas(wanted: int, counts: tuple[int, int]) -> None:
+    world = proven_world(0, canary=None)
+    world.wanted = wanted
+    world.turn()
+    assert (world.count("old"), world.count("new")) == counts
 
 
 def test_replicas_with_their_own_volumes_get_no_stand_ins() -> None:

@@ -273,7 +273,7 @@ def _check_routing(replica: _Replica, status: AllocationStatus) -> Condition | N
     if status.hold:
         text = HOLD_TEXTS[status.hold]
         if status.hold == "behind":
-            fix = advise_on_old_data(replica.place.node)
+            fix = f"start the standby's machine if it is off. If it runs: {advise_on_old_data(replica.place.node)}"
             return make_condition("old-data", replica.place, f"{replica.name} {text}", text, fix)
         return make_condition("log-uncompared", replica.place, f"{replica.name} {text}", text)
     if not is_ready(view, stats):

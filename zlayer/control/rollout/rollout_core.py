@@ -49,6 +49,7 @@ from zlayer.control.rollout.leaving_core import count_free_places, list_pacing_e
 from zlayer.control.rollout.progress_core import deadline_of, update_progress
 from zlayer.control.rollout.service_core import (
     Groups,
+    Origin,
     ServiceState,
     is_available,
     is_stuck_on_full_disk,
@@ -56,7 +57,7 @@ from zlayer.control.rollout.service_core import (
     leaves_broken_disk,
     must_wait,
 )
-from zlayer.model.allocation import Allocation, AllocationView
+from zlayer.model.allocation import AllocationView
 from zlayer.model.records import RolloutRecord
 
 _BROKEN_DISK = "the disk of its node does not work"
@@ -65,13 +66,13 @@ _DRAINED = "its node is drained"  # reason for which a replica stops
 
 class Create(msgspec.Struct, frozen=True):
     """Create an allocation for replica number `replica` of the current revision. `is_prepared`: it starts when it is
-    released, since another replica still runs in its place, or it waits for something else. `copy_of`: it runs the
-    revision of this allocation instead (stand_in_core.py)."""
+    released, since another replica still runs in its place, or it waits for something else. `copy_of`: it runs this
+    earlier revision instead (stand_in_core.py)."""
 
     replica: int
     is_prepared: bool = False
     waits_for: str = ""
-    copy_of: Allocation | None = None
+    copy_of: Origin | None = None
 
 
 class Release(msgspec.Struct, frozen=True):

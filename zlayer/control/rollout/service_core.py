@@ -15,6 +15,13 @@ from zlayer.model.node import NodeStats
 from zlayer.model.records import RolloutRecord, SiteCheck
 
 
+class Origin(msgspec.Struct, frozen=True):
+    """What a replica runs."""
+
+    revision: int
+    workload: str
+
+
 class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     """The records of one service of a deployment, as rollout decisions need them."""
 
@@ -33,6 +40,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     can_roll_back: bool = False  # an earlier good revision exists
     proven: frozenset[str] = frozenset()  # workloads of revisions that were rolled out completely
     repeatable: frozenset[str] = frozenset()  # those of `proven` that allow stand-ins (stand_in_core.py)
+    last_good: Origin | None = None  # the service in the revision of a roll-back
     drained: frozenset[NodeId] = frozenset()  # nodes that replicas have to leave
     broken: frozenset[NodeId] = frozenset()  # the same for replicas without data, because of the nodes' disks
     # The node of each replica of the service whose network this one uses, by number

@@ -7,7 +7,7 @@ from zlayer.control.replicas.deploy_order_core import Order, with_order
 from zlayer.control.rollout.deployment_core import last_good, list_newer_services, stop_of
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.images_core import gate_of_images
-from zlayer.control.rollout.service_core import ServiceState
+from zlayer.control.rollout.service_core import Origin, ServiceState
 from zlayer.control.rollout.stand_in_core import allows_stand_ins
 from zlayer.control.rollout.startup_core import Startup, startup_of
 from zlayer.model.deployment import Service
@@ -27,7 +27,8 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
     spec = None if record.deleting else record.spec.services.get(name)
     scale, rollout = snapshot.scales.get(name), snapshot.rollouts.get(name)
     revision = snapshot.revisions.get(record.revision)
-    proven = _proven_services(snapshot, name)
+    proven, good = _proven_services(snapshot, name), last_good(record, snapshot.specs)
+    earlier = good.spec.services.get(name) if good is not None else None
     return ServiceState(
         deployment=record.spec.name,
         service=name,
@@ -41,7 +42,8 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         views=tuple(snapshot.views.get(name, ())),
         rollout=rollout.value if rollout is not None else None,
         stats=snapshot.stats,
-        can_roll_back=last_good(record, snapshot.specs) is not None,
+        can_roll_back=good is not None,
+        last_good=Origin(good.revision, fingerprint(earlier)) if good is not None and earlier is not None else None,
         proven=frozenset(proven),
         repeatable=frozenset(workload for workload, service in proven.items() if allows_stand_ins(service)),
         watched_since=watched_since,

@@ -1,7 +1,7 @@
 """Lets a service grow while its new revision may not take the load. Pure.
 
 During a canary or a pause, and until the first new replica is available, missing replicas are *stand-ins*: replicas of
-the proven revision that still serves. The rollout replaces them later, as any other old replica.
+the proven revision that served last. The rollout replaces them later, as any other old replica.
 """
 
 import itertools
@@ -10,8 +10,7 @@ import msgspec
 
 from zlayer.control.replicas.readiness_core import is_healthy, is_serving
 from zlayer.control.rollout.rollout_core import Create, RolloutStep
-from zlayer.control.rollout.service_core import Groups, ServiceState
-from zlayer.model.allocation import Allocation
+from zlayer.control.rollout.service_core import Groups, Origin, ServiceState
 from zlayer.model.deployment import Service
 from zlayer.model.records import RolloutRecord
 
@@ -31,7 +30,7 @@ def add_stand_ins(state: ServiceState, step: RolloutStep, now: float) -> Rollout
     groups = Groups(state, now)
     if any(view.allocation.desired == "frozen" for view in groups.current):
         return step  # the rollout counts these as available, and would stop each stand-in again
-    original = _find_original(state, groups)
+    original = _find_original(state, groups, spec)
     counts = _count_new_replicas(state, record, groups, spec)
     if original is None or counts is None:
         return step
@@ -50,11 +49,14 @@ def add_stand_ins(state: ServiceState, step: RolloutStep, now: float) -> Rollout
     return msgspec.structs.replace(step, actions=(*others, *creations, *stand_ins))
 
 
-def _find_original(state: ServiceState, groups: Groups) -> Allocation | None:
-    """Return a running replica of the newest proven revision. It need not be healthy: it may be overloaded."""
-    running = (view.allocation for view in groups.old if is_serving(view))
-    proven = (one for one in running if one.workload != state.workload and one.workload in state.repeatable)
-    return max(proven, key=lambda allocation: allocation.revision, default=None)
+def _find_original(state: ServiceState, groups: Groups, spec: Service) -> Origin | None:
+    """Return the newest proven revision that runs; it need not be healthy, as it may be overloaded. A stopped service
+    has none. If it needs more replicas than a rollout tries at once, its last good revision serves."""
+    origins = [Origin(view.allocation.revision, view.allocation.workload) for view in groups.old if is_serving(view)]
+    if not origins and state.last_good is not None and state.wanted > spec.update.max_parallel:
+        origins = [state.last_good]
+    proven = (one for one in origins if one.workload != state.workload and one.workload in state.repeatable)
+    return max(proven, key=lambda origin: origin.revision, default=None)
 
 
 def _count_new_replicas(

@@ -232,17 +232,29 @@ class Standbys:
         ended = msgspec.structs.replace(ended, waiting_volume="")
         await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(key, ended),))
 
+    async def _accept_old_data(self, key: Key, stored: Record[StandbyRecord]) -> None:
+        """Forget what the database lacks, since its service was deployed without a standby. The standby, whose node may
+        be off for long, never takes over, and its data does not expire."""
+        records = self._tables.standbys
+        accepted = msgspec.structs.replace(
+            stored.value, mark=None, survivor="behind", build="", period="", is_synchronous=False
+        )
+        await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(key, accepted),))
+
     async def _remove(self, key: Key, stored: Record[StandbyRecord]) -> None:
         """Remove the standby of a service that no longer has one."""
         try:
             await update_holds(self._parts, key)
             if stored.value.state in TAKING_OVER:
                 return  # it continues when the deployment is deployed again
+            deployed = self._cache.find(self._tables.deployments, key[0]).value
+            if stored.value.is_behind and deployed and not deployed.deleting and key[1] in deployed.spec.services:
+                await self._accept_old_data(key, stored)
+                return
             if stored.value.waiting_volume:
                 async with asyncio.timeout(TURN_S):
                     await self._end_waiting(key, stored)
                 return
-            deployed = self._cache.find(self._tables.deployments, key[0]).value
             if stored.value.is_only_copy and (deployed is None or deployed.deleting):
                 return  # data survives `zlayer down`
             async with asyncio.timeout(TURN_S):

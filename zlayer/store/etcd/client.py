@@ -4,8 +4,9 @@ Every call requires a member with a leader. A member that is cut off would other
 """
 
 import asyncio
+import contextlib
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, TypeVar
 
 import grpc
@@ -49,6 +50,7 @@ class EtcdClient:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._former: list[grpc.aio.Channel] = []  # channels with older certificates; open streams still use them
         self._at = 0
+        self._deadlines: dict[str, set[asyncio.Timeout]] = {}  # of `while_in_use`, by endpoint
         self.is_closed = False
 
     @property
@@ -76,6 +78,22 @@ class EtcdClient:
         """Use the next member for further calls, because this one failed. Open calls to it continue."""
         if endpoint == self.endpoint:
             self._at += 1
+        if endpoint != self.endpoint:
+            for deadline in self._deadlines.pop(endpoint, ()):
+                deadline.reschedule(0)
+
+    @contextlib.asynccontextmanager
+    async def while_in_use(self, endpoint: str) -> AsyncIterator[None]:
+        """Raise TimeoutError in the block when calls leave this member."""
+        if endpoint != self.endpoint:
+            raise TimeoutError
+        async with asyncio.timeout(None) as deadline:
+            deadlines = self._deadlines.setdefault(endpoint, set())
+            deadlines.add(deadline)
+            try:
+                yield
+            finally:
+                deadlines.discard(deadline)
 
     async def close(self) -> None:
         """Close all connections. Open calls raise StoreUnavailableError."""

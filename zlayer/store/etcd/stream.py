@@ -25,7 +25,7 @@ class EtcdStream(Generic[Request, Answer]):
         """Open the stream. Raises StoreUnavailableError when the client is closed."""
         self._client = client
         self._method = method
-        self._endpoint = endpoint
+        self.endpoint = endpoint
         self._stream = client.stream(method, endpoint)
 
     async def send(self, request: Request) -> None:
@@ -56,5 +56,5 @@ class EtcdStream(Generic[Request, Answer]):
             raise
 
     def _broken(self, why: str) -> BrokenStreamError:
-        self._client.skip_endpoint(self._endpoint)
-        return BrokenStreamError(f"{self._endpoint}: {why}")
+        self._client.skip_endpoint(self.endpoint)
+        return BrokenStreamError(f"{self.endpoint}: {why}")

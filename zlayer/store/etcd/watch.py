@@ -1,6 +1,7 @@
 """A watch on etcd. It reads from its stream only when the caller asks for changes, so a slow caller delays only itself.
 
-A broken stream is reopened at the same revision, on the next member, without the caller noticing.
+A broken stream is reopened at the same revision, on the next member, without the caller noticing. So is a stream from a
+member that calls have left: one whose disk hangs keeps the stream open, but reports no changes.
 """
 
 import asyncio
@@ -53,7 +54,8 @@ class EtcdWatch:
                     async with asyncio.timeout(self._client.limits.try_timeout_s):
                         await self._open()
                 else:
-                    self._take(await self._talk.receive())
+                    async with self._client.while_in_use(self._talk.endpoint):
+                        self._take(await self._talk.receive())
                 broken_at = None
             except (BrokenStreamError, TimeoutError) as exc:
                 self._end()

@@ -205,7 +205,7 @@ CASES: dict[str, tuple[Shop, str]] = {
     "unanswered": (with_replica({"error": replace(ANSWER, status=0), "is_unconfirmed": True}), "to wait longer"),
     "server-error": (with_replica({"error": replace(ANSWER, is_failure=False)}), "zlayer logs shop/web/1"),
     "log-uncompared": (with_replica({"hold": "uncompared"}), ""),
-    "old-data": (with_replica({"hold": "behind"}), "deploy once without `standby`"),
+    "old-data": (with_replica({"hold": "behind"}), "start the standby's machine"),
     "not-routed": (Shop(WEB).report(routing_revision=1), ""),
     "unreached": (inspected(Shop(WEB).change(stats=(STATS, replace(STATS, node="n2", unreached=(NODE.id,))))), "51420"),
     "port-in-use": (Shop(WEB).report(unbound=(("0.0.0.0", 8080, "in use"),)), "free the port"),
