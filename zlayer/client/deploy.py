@@ -324,6 +324,9 @@ def _failure(
         return DeployFailedError(f"{name} revision {revision} failed", why=why, fix=fix)
     replica = replica_to_check(state)
     if replica is not None:
-        undo = f"; to go back to the revision before: zlayer rollout undo {name}" if revision > 1 else ""
+        # After an automatic rollback, an undo would go back one more version
+        undo = (
+            f"; to go back, unless it has been rolled back by then: zlayer rollout undo {name}" if revision > 1 else ""
+        )
         fix = f"{deployment.fix or f'zlayer logs {name}/{service_of(replica)}'}{undo}"
     return TimedOutError(f"{name} is not ready after {took_s:.0f} s", why=why, fix=fix)

@@ -57,10 +57,10 @@ def _print_history(text: str, since_s: float, until_s: float, output: str) -> No
 
 def _print_page(page: WhyView) -> None:
     click.echo(printable(page.cause))
-    if page.error_line and page.state != "ok":
-        click.echo(printable(f"  last error of {slashed_name(page.log_of)}: {page.error_line}"))
     if page.fix:
         click.echo(printable(f"  try: {page.fix}"))
+    if page.error_line and page.state != "ok":
+        click.echo(printable(f"  last error of {slashed_name(page.log_of)}: {page.error_line}"))
     rows = [(fact.name, fact.state, fact.text) for fact in page.facts]
     if rows:
         click.echo("\n" + format_table(("FACT", "STATE", "DETAILS"), rows), nl=False)
