@@ -181,6 +181,8 @@ class SimulatedWorld:
             for former in getattr(view, "formers", ()):
                 purposes = (f"former-{former.id}", *(("", "standby") if former.is_pending else ()))
                 places += [(former.node, key, purpose) for purpose in purposes]
+                if former.is_pending:  # a silent node has not renamed its streaming standby's folder yet
+                    places.append((former.node, (f"{key[0]}-db-standby", *key[1:]), ""))
         for view in self._server.standbys.list():
             places += [(view.node, DATA, "")] if view.state == "switching" else []
         nodes = {name: node for name, node in self._nodes.items() if name not in without}

@@ -24,6 +24,13 @@ KEPT = {
     "no standby after a power cut": (STREAMING, POWER_OFF, Step("deploy", "plain")),
     "no copies after a power cut": (COPIED, POWER_OFF, Step("deploy", "plain")),
     "a database without its folder": (STREAMING, BACKUP, Step("return without folder", "home", 150.0)),
+    "a restore while the standby with the only data is cut off": (
+        STREAMING,
+        BACKUP,
+        Step("cut", "standby", 2.5),
+        Step("return without folder", "home", 1.0),
+        Step("restore", "", 150.0),
+    ),
     "a takeover after an undo": (STREAMING, BACKUP, RESTORE, UNDO, POWER_OFF, Step("node lost", "home")),
     "a move during a restore": (
         Step("deploy", "plain"),
