@@ -64,9 +64,10 @@ COMMANDS = {
 }
 RESTORE_ALL = "restore --all"  # runs the command line's code, which sends several requests
 
-# Advice that changes nothing, or is typed on a machine that the operator cannot reach
+# Advice that changes no service, or is typed on a machine that the operator cannot reach
 _READING = re.compile(
-    r"(may write|why|logs|status|events|doctor|serve|describe|(volume|node|backup) ls|node confirm(?! --))\b"
+    r"(may write|why|logs|status|events|doctor|serve|(node )?describe|(volume|node|backup) ls|node confirm(?! --)"
+    r"|notify add)\b"
 )
 
 
