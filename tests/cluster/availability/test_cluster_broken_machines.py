@@ -11,6 +11,8 @@ from histories.failover.steps import History, Step
 from rig.cluster import cluster_of
 from rig.specs import deployment, service
 
+from zlayer.config import NodeLimits
+
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 
@@ -51,6 +53,24 @@ def test_a_node_without_its_private_network_is_ready_only_if_it_can_serve_a_site
         assert (server.try_get("/.zlayer/ready"), server.try_get("/")) == (200, 200)
         set_link(server, worker, is_cut=False)
         worker.wait(lambda: worker.try_get("/.zlayer/ready") == worker.try_get("/") == 200, "its return", 90)
+
+
+@pytest.mark.long
+def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
+    with real_world(History("three servers", True, ((Step("hang_disk"),),)), NodeLimits()) as world:
+        asyncio.run(settle(world))
+        servers = world.machines["node-1"].cluster_status()["servers"]
+        (name,) = (one["name"] for one in servers if one["is_leader"])
+        other = next(machine for machine in world.machines.values() if machine.name != name)
+        asyncio.run(world.hang_disk(name))
+        time.sleep(60)
+        status = other.zlayer("status", check=False).stdout
+        assert f"the disk of {name} does not work" in status, status
+        assert set(other.node_states().values()) == {"ready"}, status
+        assert world.acks[-1].at > time.monotonic() - 10, status
+        asyncio.run(world.repair(""))
+        assert asyncio.run(settle(world))[1] == set()
+        other.wait(lambda: other.cluster_status()["may_fail"] == 1, "all three members", 60)
 
 
 @pytest.mark.long
