@@ -174,8 +174,8 @@ async def test_a_dead_member_is_skipped(etcd: Etcd) -> None:
         assert store.client.endpoint == etcd.place
 
 
-async def test_a_watch_leaves_a_stalled_member_with_the_calls(etcd: Etcd) -> None:
-    """A member whose disk hangs keeps its connections, but reports no changes."""
+async def test_streams_leave_a_stalled_member_with_the_calls(etcd: Etcd) -> None:
+    """A member whose disk hangs keeps its connections, but reports no changes and knows no new leases."""
     await etcd.empty()
     is_stalled, relays = False, []
 
@@ -197,11 +197,14 @@ async def test_a_watch_leaves_a_stalled_member_with_the_calls(etcd: Etcd) -> Non
         ):
             await store.put("k", b"1")
             await anext(changes)
+            await store.lease_keep(lease := await store.lease_grant(60))
             is_stalled, waiting = True, asyncio.create_task(anext(changes))
             await store.get("k")
             await store.put("k", b"2")
             async with asyncio.timeout(4):  # before gRPC's keepalive, which a real member would answer
                 assert (await waiting).events[0].kv.value == b"2"
+            async with asyncio.timeout(LIMITS.try_timeout_s * 0.9):
+                await store.lease_keep(lease)
         await asyncio.gather(*relays, return_exceptions=True)
 
 

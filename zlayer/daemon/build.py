@@ -144,8 +144,6 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         reloading=reloading,
     )
     node.agent.can_be_outvoted = getattr(store, "can_be_outvoted", None)  # importing MemberStore would load gRPC
-    if hasattr(store, "is_disk_suspect"):
-        store.is_disk_suspect = lambda: node.agent.disk.is_suspect
     enrolling = EnrolmentService(tables, cache, certificates, record.id, config)
     cluster_link = ClusterLink(tables, cache, certificates, enrolling, node)
     nodes = Nodes(record.id, workplace_of(node).do, partial(read_logs, node), cluster_link.relay)

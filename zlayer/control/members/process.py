@@ -94,8 +94,8 @@ class MemberProcess:
         program = await find_program(await asyncio.to_thread(last_version, self._files))
         if program.doubt:
             log.info("etcd should be upgraded", extra={"program": program.path, "why": program.doubt})
-        await asyncio.to_thread(make_folder, self._files.data)  # etcd refuses a folder that other users may read
-        await asyncio.to_thread(self._cut_log)
+        make_folder(self._files.data)  # etcd refuses a folder that other users may read
+        self._cut_log()
         await asyncio.to_thread(write_atomically, self._files.version, f"{program.version_text}\n".encode())
         # Members that begin together derive the cluster's ID from the same token.
         token = secrets.token_hex(8) if len(record.began_with) <= 1 else ""
@@ -134,15 +134,6 @@ class MemberProcess:
         finally:
             os.close(running)
         raise ProcessFailedError("etcd does not stop", where=str(self._files.folder), fix="check the kernel log: dmesg")
-
-    def kill(self) -> bool:
-        """Send SIGKILL, without waiting: a thread that waits for a disk exits only later. Return whether etcd ran."""
-        running = self._open_pidfd()
-        if running is not None:
-            with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(running, signal.SIGKILL)
-            os.close(running)
-        return running is not None
 
     def last_words(self) -> str:
         """Return the last line of etcd's log, for error messages."""

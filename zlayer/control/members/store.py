@@ -4,14 +4,14 @@ do."""
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from urllib.parse import urlsplit
 
 import msgspec
 
 from zlayer.base.aio import supervise
-from zlayer.base.clock import Clock, round_to_second
+from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.members.address import MemberAddress
 from zlayer.control.members.command_core import MemberFiles, member_url, quota_option, snapshot_option
@@ -39,7 +39,6 @@ CHECK_INTERVAL_S = 5.0  # interval for checking the list of members
 BUSY_INTERVAL_S = 0.5  # interval while members are being added or removed
 RESTART_S = 60.0
 REMOVAL_S = 25.0
-STALL_CHECK_S = 2.0
 SETTLED_S = 3.0  # if etcd exits sooner than this after a start, the pauses between restarts increase
 
 
@@ -54,7 +53,6 @@ class MemberStore(EtcdStore):
         )
         self.record = record
         self.files = files
-        self.is_disk_suspect: Callable[[], bool] = lambda: False  # set when the node's agent exists
         self._store_limits = config.store
         self._clock = clock
         self._loop_limits = config.loop
@@ -89,7 +87,6 @@ class MemberStore(EtcdStore):
             "etcd": self._restart_when_exited,
             "members": self._maintain_members,
             "etcd options": self._follow_options,
-            "stalled etcd": self._kill_stalled_leader,
         }
         self._tasks = [
             asyncio.create_task(supervise(name, turn, self._clock, self._loop_limits), name=name)
@@ -184,29 +181,6 @@ class MemberStore(EtcdStore):
                     fix="keep the machine running until `zlayer cluster status` no longer lists it",
                 )
             await self._clock.sleep(BUSY_INTERVAL_S)
-
-    async def _kill_stalled_leader(self) -> None:
-        """Kill etcd if its disk does not answer, and it takes itself for the leader while the others have another one.
-
-        A leader that waits for its disk does not learn that it was replaced. It goes on expiring leases, whose renewals
-        it no longer gets, and so all nodes count as lost (etcd-io/etcd#15247).
-        """
-        await self._clock.sleep(round_to_second(STALL_CHECK_S))
-        if not (self.record.id and self.is_disk_suspect()):
-            return
-        own = int(self.record.id, 16)
-        own_view, *other_views = await asyncio.gather(
-            *map(self._ask_for_leader, (self._own_place, *self.record.others))
-        )
-        if own_view == own and set(other_views) - {0, own} and self._process.kill():
-            log.warning("etcd was killed, because its disk does not answer and it still acts as the leader")
-
-    async def _ask_for_leader(self, place: str) -> int:
-        """Return the ID of the member that leads, according to the member at `place`; 0: none, or no answer."""
-        try:
-            return (await self.client.call(STATUS, pb.Empty(), at=place, timeout_s=STALL_CHECK_S)).leader
-        except StoreError:
-            return 0
 
     async def _restart_when_exited(self) -> None:
         await self._process.ended()

@@ -10,7 +10,7 @@ from zlayer.store.etcd.stream import BrokenStreamError, EtcdStream
 
 
 class LeaseKeeper:
-    """Opens the stream for the first lease, and again after it breaks."""
+    """Opens the stream for the first lease, and again after it breaks or calls have left its member."""
 
     def __init__(self, client: EtcdClient) -> None:
         self._client = client
@@ -34,6 +34,10 @@ class LeaseKeeper:
             raise LeaseExpiredError(f"there is no lease {lease}", why="it ended or was revoked", fix="grant a new one")
 
     async def _ask(self, lease: int) -> int:
+        if self._talk is not None and self._talk.endpoint != self._client.endpoint:
+            # A former leader whose disk hangs still answers, and calls each lease that it does not know expired
+            self._talk.end()
+            self._talk = None
         talk = self._talk or EtcdStream(self._client, KEEP, self._client.endpoint)
         # kept only after a response: a stream that failed, or whose caller was cancelled, is not reused
         self._talk = None

@@ -520,7 +520,7 @@ async def test_a_slow_reader_uses_little_memory(plane: Plane) -> None:
         share_bytes = 4 << 20  # of one client address (docs/limits.md); the proxy begins to buffer after a delay
         await until(lambda: plane.counters.thread_totals()["buffer_bytes"] >= share_bytes)
         await settled(plane)
-        assert rss_bytes(pid) - before < share_bytes + 2_000_000
+        assert is_sanitized() or rss_bytes(pid) - before < share_bytes + 2_000_000  # shadow memory counts, too
         writer.transport.resume_reading()
         left = size
         while left > 0:
