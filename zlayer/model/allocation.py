@@ -213,7 +213,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     ports: tuple[int, ...] | None = None
     is_grace_ending: bool = False  # the replica is still stopping, `Stop.streams_s` after its signal
     reason: Reason | None = None  # of `message`; None: the node runs a release up to 0.5.0
-    # Set by the servers: why a running database gets no connections (`find_hold` in storage/standbys.py)
+    # Set by the servers: why a running database gets no connections (`find_hold` in storage/standby_holds.py)
     hold: Hold = ""
 
     @property

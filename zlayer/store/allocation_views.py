@@ -12,7 +12,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.fencing_core import outage_for
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeStats, OutageRecord, can_be_replaced
-from zlayer.model.storage.standbys import find_hold
+from zlayer.model.storage.standby_holds import find_hold
 from zlayer.model.storage.volumes import bound_volumes
 from zlayer.model.workload import select_spec
 from zlayer.store.cache import WatchCache

@@ -287,6 +287,8 @@ def check_predictions(world: World, episode: Episode) -> Iterator[str]:
             "shop/db": max(longest_pause_s(world.acks, client, *span) for client in {*world.names} - {name}),
             "shop/one": longest_pause_s(beats, "", *span),
         }
+        if not any(at - UNNOTICED_S < ack.at <= at for ack in world.acks):
+            del pauses_s["shop/db"]  # it was down before, such as while it waits for its standby after a boot
         for service, pause_s in pauses_s.items():
             predicted = said.get(service, {"down_s": 0.0, "text": "nothing stops"})
             if predicted["down_s"] is not None and pause_s > max(predicted["down_s"], UNNOTICED_S):

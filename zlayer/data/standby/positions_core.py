@@ -2,7 +2,7 @@
 
 A machine that returns from a snapshot has the same database with a shorter log. New commits would soon hide that, and
 the standby would mix the two logs. So after each boot, neither clients nor the standby reach the database until its
-log was compared (`find_hold` in model/storage/standbys.py). Positions are bytes of the write-ahead log.
+log was compared (`find_hold` in standby_holds.py). Positions are bytes of the write-ahead log.
 """
 
 from typing import Literal, NamedTuple

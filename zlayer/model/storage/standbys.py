@@ -4,9 +4,6 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.model.allocation import AllocationStatus, Hold
-from zlayer.model.deployment import Service
-from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.ids import NodeId
 
 # waiting: there is none yet. building: it copies the database. streaming: it receives all changes. interrupted: it has
@@ -98,15 +95,6 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     def has_data(self) -> bool:
         """Whether the standby has a complete copy of the database."""
         return self.state in ("streaming", "interrupted")
-
-
-def find_hold(record: StandbyRecord | None, service: Service | None, status: AllocationStatus) -> Hold:
-    """Return why a replica of a database gets no connections. `service`: as it is deployed now."""
-    if record is None or record.mark is None or service is None or not has_streaming_standby(service):
-        return ""
-    if status.phase != "running":
-        return ""
-    return "behind" if record.mark.is_behind else "uncompared" if status.boot != record.mark.boot else ""
 
 
 def advise_on_old_data(home: str) -> str:
