@@ -22,6 +22,7 @@ from rig.namespaces import Namespaces, need
 
 REQUIREMENT = "patroni[etcd3,psycopg2-binary]==4.1.*"
 SETTLE_S = 300.0
+REWIND_S = 30.0
 SNAPSHOT_AGE_S = 20.0  # as in the histories
 # The checks have haproxy's default timers
 HAPROXY = """\
@@ -76,6 +77,7 @@ class Patroni:
         self.acks: list[Ack] = []
         self._folder = folder
         self._cuts: list[tuple[_Machine, _Machine]] = []
+        self._may_have_diverged = False
         shutil.chown(folder, "postgres")
         subprocess.run([sys.executable, "-m", "venv", str(folder / "venv")], check=True, timeout=300)
         subprocess.run([folder / "venv/bin/pip", "install", "-q", REQUIREMENT], check=True, timeout=600)
@@ -101,7 +103,13 @@ class Patroni:
             with contextlib.suppress(subprocess.SubprocessError, KeyError):
                 roles = {one["role"]: one["name"] for one in json.loads(self._call("cluster"))["members"]}
                 if self._sql("select sync_state from pg_stat_replication") == "sync\n":
+                    self._may_have_diverged = False
                     return {"primary": roles["leader"], "standby": roles["sync_standby"]}
+                if self._may_have_diverged and time.monotonic() > deadline - SETTLE_S + REWIND_S:
+                    # Patroni leaves a standby that is ahead of its primary to the operator
+                    (other,) = {"node-1", "node-2"} - {roles["leader"]}
+                    self._call("reinitialize", "-d", '{"force": true}', name=other)
+                    self._may_have_diverged = False
             time.sleep(2)
         raise TimeoutError(f"Patroni has no synchronous standby: {(self._folder / 'log').read_text()[-3000:]}")
 
@@ -144,14 +152,15 @@ class Patroni:
         for one in self._machines.values():
             one.power_off()
         _run(machine.space, "sh", "-ec", 'find "$0" -mindepth 1 -delete; cp -a "$1"/. "$0"', *folders)
+        self._may_have_diverged = True
         self._repair()
 
     def _sql(self, text: str) -> str:
         login = "host=127.0.0.1 port=5000 user=postgres"
         return _run(self._machines["node-3"].space, str(BINARIES / "psql"), login, "-XqAtc", text)
 
-    def _call(self, path: str, *more: str) -> str:
-        url = f"http://198.51.100.1:8008/{path}"
+    def _call(self, path: str, *more: str, name: str = "node-1") -> str:
+        url = f"http://{self._machines[name].address}:8008/{path}"
         return _run(self._machines["node-3"].space, need("curl", "curl"), "-sf", "--noproxy", "*", url, *more)
 
     def _start(self, machine: _Machine) -> None:
