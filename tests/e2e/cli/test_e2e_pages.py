@@ -17,7 +17,7 @@ from rig.systemd import Systemd
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 URL = "file:///srv/releases"
-ACCEPT, SHIP = pasted("first-app.md")  # the section for ssh alone
+_, ACCEPT, SHIP = pasted("first-app.md")  # the section for ssh alone
 _, FROM_ARCHIVE, _, _, GO_BACK, REMOVE, _ = pasted("install.md")
 INSTALL = f"(cd /srv/releases\n{FROM_ARCHIVE})\n{ACCEPT}"
 TRUSTING = {"CURL_CA_BUNDLE": f"{LAPTOP}/root.pem"}
