@@ -37,7 +37,8 @@ def test_a_hung_disk_and_a_snapshot_lose_no_row() -> None:
         asyncio.run(world.hang_disk(roles["standby"]))
         server.wait(lambda: world.acks[-1].server != former, "writes after the disk hangs", 60)
         assert {ack.row for ack in world.acks} <= asyncio.run(world.read_database())[0]
-        time.sleep(2 * world.limits.lease_s)  # a node that the disk has blocked would be silent by now
+        server.wait(lambda: asyncio.run(world.read_standby())["state"] == "streaming", "the next standby", 120)
+        assert set(server.node_states().values()) == {"ready"}, "the disk has blocked the node's reports"
         status = server.zlayer("status", check=False)
         assert (status.returncode, f"the disk of {roles['standby']} does not work" in status.stdout) == (1, True)
 
@@ -63,11 +64,11 @@ def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
         (name,) = (one["name"] for one in servers if one["is_leader"])
         other = next(machine for machine in world.machines.values() if machine.name != name)
         asyncio.run(world.hang_disk(name))
-        time.sleep(60)
-        status = other.zlayer("status", check=False).stdout
-        assert f"the disk of {name} does not work" in status, status
-        assert set(other.node_states().values()) == {"ready"}, status
-        assert world.acks[-1].at > time.monotonic() - 10, status
+        problem = f"the disk of {name} does not work"
+        other.wait(lambda: problem in other.zlayer("status", check=False).stdout, "the report of the disk", 60)
+        reported_at = time.monotonic()
+        other.wait(lambda: world.acks[-1].sent_at > reported_at, "writes while the disk hangs", 30)
+        assert set(other.node_states().values()) == {"ready"}
         asyncio.run(world.repair(""))
         assert asyncio.run(settle(world))[1] == set()
         other.wait(lambda: other.cluster_status()["may_fail"] == 1, "all three members", 60)
