@@ -57,7 +57,7 @@ class Start(NamedTuple):
     """How the database has started."""
 
     is_new_boot: bool  # nobody has reached it since its machine's boot
-    expects_standby: bool  # a standby has a copy of it
+    expects_standby: bool  # a standby has a copy of the database
     waited_s: float = 0.0
 
 

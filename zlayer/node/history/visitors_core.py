@@ -54,7 +54,7 @@ class Visit(NamedTuple):
     status: int
     took_us: int | None
     weight: int  # the number of requests that it stands for
-    revision: int  # of the replica; 0: none, or not known
+    revision: int  # of the replica that answered; 0: no replica did, or its revision is unknown
     is_evidence: bool
     is_maintenance: bool = False
     client: bytes = b""  # what a rate limit counts as one client
