@@ -74,7 +74,6 @@ def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
         other.wait(lambda: other.cluster_status()["may_fail"] == 1, "all three members", 60)
 
 
-@pytest.mark.long
 def test_a_drain_names_what_the_standby_lacks() -> None:
     with real_world(History("two workers", True, ())) as world:
         server = world.machines["node-1"]
