@@ -7,6 +7,7 @@ import msgspec
 from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.model.api import CertificateView, DeploymentProgress, ServiceDetails
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
+from zlayer.model.problems import ProblemView
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
@@ -40,6 +41,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_rehearsal: bool = False  # crons follow no schedule
     # By deployment in lower case and revision: the earlier one that it only restarts, or gives new values of secrets
     originals: Mapping[tuple[str, int], int] = {}
+    history: Sequence[ProblemView] = ()  # the problems that were recorded, solved or not
 
     def services(self) -> Iterator[tuple[str, ServiceDetails]]:
         """Yield all services with their names."""

@@ -42,6 +42,17 @@ def find_breaking_revisions(path: PathHistory, spec: Deployment, outages: Sequen
     )
 
 
+def had_outage(problems: Iterable[ProblemView], spec: Deployment, service: str, since: float, until: float) -> bool:
+    """Return whether a need or a node of the service was down at some time in the range.
+
+    A warning that lasts does not count, and neither do requests that still fail: a deploy may be their cause.
+    """
+    evident = (one for one in problems if one.solved_at or (one.severity == "error" and one.kind != "requests"))
+    needs = {f"{spec.name}/{name}" for name in list_needs(spec, service)}
+    outages = select_outages(evident, spec, service, since, until)
+    return any(_is_cause(outage, f"{spec.name}/{service}", needs) for outage in outages)
+
+
 def list_needs(spec: Deployment, service: str) -> set[str]:
     """Return the services that a service needs, directly or through others."""
     return set(Needs(spec).all(service)) - {service} if service in spec.services else set()

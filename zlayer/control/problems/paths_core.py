@@ -8,6 +8,7 @@ import msgspec
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import FAILING_PATH, Finding, Problem, Undecided
+from zlayer.control.problems.outages_core import had_outage
 from zlayer.control.problems.services_core import is_down
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.diagnosis.advice_core import Place, advise
@@ -16,7 +17,7 @@ from zlayer.model.records import DEPLOYED, RevisionRecord
 
 LEAST_REQUESTS = 10
 FAILING_S = 60.0  # for so long after its last error, a path counts as failing now
-RECONNECT_S = 30.0  # after a failover, the database starts and the app replaces its connections
+RECONNECT_S = 30.0  # after an outage, the database starts and the app replaces its connections
 
 
 def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
@@ -82,7 +83,7 @@ def find_failing_paths(status: ClusterStatus, now: float) -> Iterator[Finding]:
 
 
 def _has_other_cause(path: FailingPath, status: ClusterStatus) -> bool:
-    """Return whether another service of the deployment is down, or was failing over until the path's last error."""
+    """Return whether another service of the deployment is down, or an outage lasted until the path's last error."""
     prefix = path.service.partition("/")[0] + "/"
     silent = {node.name for node in status.nodes if node.id not in status.stats}
     for name, service in status.services():
@@ -91,7 +92,12 @@ def _has_other_cause(path: FailingPath, status: ClusterStatus) -> bool:
             if is_down(service) or (nodes and nodes <= silent):
                 return True
     standbys = (standby for standby in status.standbys if standby.service.lower().startswith(prefix))
-    return any(path.failed_at < standby.failover_at + RECONNECT_S for standby in standbys)
+    if any(path.failed_at < standby.failover_at + RECONNECT_S for standby in standbys):
+        return True
+    deployment, _, service_name = path.service.partition("/")
+    specs = (observed.record.spec for name, observed in status.records.items() if name.lower() == deployment)
+    since = path.failed_at - RECONNECT_S
+    return any(had_outage(status.history, spec, service_name, since, path.failed_at) for spec in specs)
 
 
 def find_originals(revisions: Iterable[RevisionRecord]) -> dict[tuple[str, int], int]:

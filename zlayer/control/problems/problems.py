@@ -110,6 +110,7 @@ class Problems:
             records={progress.deployment.name: records for records, progress in observed},
             served=cache.memoize("served services", (tables.revisions,), self._find_served),
             originals=cache.memoize("original revisions", (tables.revisions,), self._find_originals),
+            history=[record.problem for record in self._history().values()],
             certificates=sources.certificates(),
             nodes=[record.value for record in cache.snapshot(tables.nodes).values()],
             outages=outages,

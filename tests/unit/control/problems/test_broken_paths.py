@@ -7,9 +7,10 @@ import pytest
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Problem, Undecided
 from zlayer.control.problems.paths_core import find_broken_paths, find_originals
-from zlayer.model.deployment import Deployment, ImageSpec, Service
+from zlayer.model.deployment import Dependency, Deployment, ImageSpec, Service
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.node import NodeStats
+from zlayer.model.problems import ProblemView
 from zlayer.model.records import DEPLOYED, RevisionRecord
 from zlayer.node.history.breaks_core import Trial
 
@@ -65,6 +66,36 @@ def test_the_errors_of_a_failover_are_not_blamed_on_a_deploy(db_node, db_replica
         standbys=[SimpleNamespace(service="shop/db", failover_at=failover_at)],
     )
     assert [isinstance(finding, Problem) for finding in find_broken_paths(status, 0.0)] == [is_problem]
+
+
+@pytest.mark.parametrize(
+    ("kind", "subject", "solved_at", "is_problem"),
+    [
+        ("service", "shop/db", 1005.0, False),
+        ("service", "shop/db", 980.0, False),  # the app had not yet replaced its connections
+        ("service", "shop/db", None, False),  # the leader has not yet recorded its end
+        ("service", "shop/db", 900.0, True),  # the path still fails
+        ("service", "shop/mail", 1005.0, True),
+        ("requests", "shop/web", 1005.0, True),
+        ("requests", "shop/db", None, True),  # the same deploy may have broken both
+    ],
+)
+def test_the_errors_of_an_outage_that_has_ended_are_not_blamed_on_a_deploy(kind, subject, solved_at, is_problem):
+    needs = {"web": (Dependency(service="db"),), "db": (), "mail": ()}
+    services = {name: Service(name=name, image=ImageSpec(name="a"), depends=one) for name, one in needs.items()}
+    spec = Deployment(name="shop", services=services)
+    web = SimpleNamespace(deployment="shop", name="web", revision=2, instances=[], in_maintenance=False)
+    outage = ProblemView(
+        kind=kind, subject=subject, severity="error", summary="", services=(subject,), since=800.0, solved_at=solved_at
+    )
+    report = FailingPath("shop/web", "GET /orders", 2, 1, 40, 37, failed_at=1000.0)
+    status = ClusterStatus(
+        deployments=[SimpleNamespace(services=[web])],
+        records={"shop": SimpleNamespace(record=SimpleNamespace(spec=spec))},
+        stats={"n": NodeStats(node="n", at=0.0, failing_paths=(report,))},
+        history=[outage],
+    )
+    assert [isinstance(finding, Problem) for finding in find_broken_paths(status, 1010.0)] == [is_problem]
 
 
 @pytest.mark.parametrize("requests_since", [0, 1])
