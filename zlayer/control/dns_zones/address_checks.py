@@ -2,11 +2,13 @@
 
 import asyncio
 import errno
+import ssl
 from collections.abc import Mapping
 
 import msgspec
 
 from zlayer.base.aio import Wakeup
+from zlayer.base.any_certificate import any_certificate
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.dns_zones.records_core import CHECKS, choose_addresses, is_answering
@@ -109,9 +111,7 @@ async def is_serving(address: str, http_port: int, https_port: int, *, must_be_r
             try:
                 reader, writer = await asyncio.open_connection(address, http_port)
             except ConnectionRefusedError:  # no endpoint uses plain HTTP
-                _, writer = await asyncio.open_connection(address, https_port)
-                writer.close()
-                return True
+                return await _is_serving_tls(address, https_port, request if must_be_ready else "")
             try:
                 writer.write(request.encode())
                 return (await reader.readline()).startswith(b"HTTP/1.1 200 ")
@@ -119,3 +119,21 @@ async def is_serving(address: str, http_port: int, https_port: int, *, must_be_r
                 writer.close()
     except OSError as exc:  # TimeoutError is an OSError
         return None if exc.errno in _NO_ROUTE else False
+
+
+async def _is_serving_tls(address: str, port: int, request: str) -> bool:
+    """Return False only if the proxy answers `request` with 503. Raises OSError if the port is closed.
+
+    A port that only passes TLS through cannot be asked, so an open port counts as serving.
+    """
+    reader, writer = await asyncio.open_connection(address, port)
+    try:
+        if not request:
+            return True
+        await writer.start_tls(any_certificate())
+        writer.write(request.encode())
+        return not (await reader.readline()).startswith(b"HTTP/1.1 503 ")
+    except (ssl.SSLError, ConnectionError):
+        return True
+    finally:
+        writer.transport.abort()

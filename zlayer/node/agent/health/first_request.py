@@ -8,6 +8,7 @@ import httptools
 import msgspec
 
 from zlayer.base.aio import cancel_and_wait
+from zlayer.base.any_certificate import any_certificate
 from zlayer.model.allocation import Answer, is_maintenance
 from zlayer.model.deployment import Endpoint, Service
 from zlayer.model.records import decided
@@ -23,7 +24,6 @@ from zlayer.node.agent.health.first_request_core import (
     make_request,
     missing_answer,
 )
-from zlayer.node.agent.health.health_tls import any_certificate
 from zlayer.node.agent.replica.state import ReplicaState
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.probes import Response, request_response

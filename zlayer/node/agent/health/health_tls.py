@@ -2,8 +2,9 @@
 the probe only asks whether it answers."""
 
 import asyncio
-import functools
 import ssl
+
+from zlayer.base.any_certificate import any_certificate
 
 
 async def connect_tls(address: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -13,13 +14,3 @@ async def connect_tls(address: str, port: int) -> tuple[asyncio.StreamReader, as
     except ssl.SSLError as exc:
         reason = (exc.reason or str(exc)).replace("_", " ").lower()
         raise OSError(f"the port does not speak TLS ({reason})") from exc
-
-
-@functools.cache
-def any_certificate() -> ssl.SSLContext:
-    """Return a TLS context that accepts every certificate, for connections to an address that identifies the server."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.set_alpn_protocols(["http/1.1"])
-    return context

@@ -10,8 +10,8 @@ import contextlib
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
 
+from zlayer.base.any_certificate import any_certificate
 from zlayer.model.deployment import Endpoint
-from zlayer.node.agent.health.health_tls import any_certificate
 from zlayer.node.probes import Outcome
 
 TLS_PORTS = (443, 8443)  # ports where a program probably speaks TLS even if the deployment file does not say so

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from zlayer.base.any_certificate import any_certificate
 from zlayer.base.redact import hide_passwords
 from zlayer.errors import InitFailedError, NetworkError, NotFoundError
 from zlayer.model.allocation import Assignment
@@ -24,7 +25,6 @@ from zlayer.node.agent.container.container_network import reserve_network
 from zlayer.node.agent.container.container_spec import write_name_files
 from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.container.start_check import build_checked_spec
-from zlayer.node.agent.health.health_tls import any_certificate
 from zlayer.node.agent.replica.init_core import InitProgress, after_try, remaining_s
 from zlayer.node.agent.replica.kept_files import KeptFiles
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
