@@ -8,7 +8,7 @@ from rig.data.row_client import longest_pause_s
 
 from histories.failover.rules import settle
 from histories.failover.simulated import KEY, simulate
-from histories.failover.steps import BREAKAGES, History, Step
+from histories.failover.steps import BREAKAGES, LAYOUTS, History, Step
 from histories.test_failover import in_world, run
 from zlayer.data.standby.standby_records import Observations, StandbyRecords
 
@@ -37,6 +37,17 @@ def test_the_histories_find_a_missing_rule(monkeypatch, action, function, broken
 def test_the_histories_find_a_hung_disk_that_status_does_not_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("histories.failover.simulated.SimulatedWorld.list_problems", lambda _: asyncio.sleep(0, []))
     assert "names no problem" in simulate(History("two workers", False, ((Step("hang_disk"),),)))[0]
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_visitors_avoid_a_machine_that_has_lost_its_private_network(layout: str) -> None:
+    run(History(layout, True, ((Step("lose_private_network", "standby", 0.0, "primary"),),)))
+
+
+def test_the_histories_find_a_useless_machine_that_stays_ready(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.node.agent.network.isolation.serves_no_site", lambda *_: False)
+    found, _ = simulate(History("three servers", True, ((Step("lose_private_network", "spare", 0.0, "primary"),),)))
+    assert "is still ready" in found
 
 
 def list_rows(world) -> set[int]:

@@ -94,6 +94,7 @@ def test_a_drain_names_what_the_standby_lacks() -> None:
         ("two workers", Step("hang_disk", "standby")),
         ("two workers", Step("slow_disk")),
         ("three servers", Step("boot_site_snapshot")),
+        ("three servers", Step("lose_private_network", "spare", 0.0, "primary")),
     ],
     ids=str,
 )

@@ -24,7 +24,7 @@ from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import START, write_postgres_image
 from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
 from rig.namespaces import Namespaces
-from rig.specs import deployment
+from rig.specs import deployment, service
 
 from histories.failover.rules import ViolationError, World, play
 from histories.failover.steps import DISK_FAULTS, LAYOUTS, History
@@ -230,6 +230,15 @@ class RealWorld(World):
     async def isolate(self, name: str) -> None:
         for other in self.names:
             await self.cut_pair(name, other)
+
+    async def start_site(self, name: str) -> None:
+        server = self._cluster.server
+        server.deploy(deployment("site", web=service("web:v1", placement={"nodes": [name]})))
+        for one in self.machines.values():
+            one.wait(lambda one=one: one.try_get("/.zlayer/ready") == one.try_get("/") == 200, "its first page", 60)
+
+    async def visit(self, name: str) -> tuple[bool, bool]:
+        return self.machines[name].try_get("/.zlayer/ready") == 200, self.machines[name].try_get("/") == 200
 
     async def power_off(self, name: str) -> None:
         if name in self._disks:

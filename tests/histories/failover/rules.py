@@ -9,7 +9,7 @@ from typing import Any
 
 from rig.data.row_client import Ack, longest_pause_s
 
-from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, SNAPSHOTS, History, Step
+from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, SNAPSHOTS, WITH_TWO_MACHINES, History, Step
 from zlayer.config import NodeLimits
 
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
@@ -17,7 +17,8 @@ SETTLE_S = 600.0
 UNNOTICED_S = 10.0  # a pause of this length is no interruption
 RESET_SEEN_S = 3.0  # until its next check, the leader cannot know that a user has removed the synchronous standby
 LOSSES = ("power_off", "isolate", "freeze")
-FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control", *DISK_FAULTS, "boot_snapshot", "flap")
+CUTS = ("cut_pair", "flap", "lose_private_network")
+FAULTS = (*LOSSES, *CUTS, *DISK_FAULTS, "reboot", "kill_control", "restart_control", "boot_snapshot")
 UNREPORTED_S = 60.0  # for so long, clients may be unable to write without a problem in `zlayer status`
 REPLICATION_LAG_S = 2.0
 JUMP_S = 3600.0
@@ -30,7 +31,7 @@ class ViolationError(Exception):
 
 class World(abc.ABC):
     """A cluster with the database `shop/db`, a singleton, and a client on each machine. For each of `steps.ACTIONS`, it
-    has a coroutine that takes a machine's name; `cut_pair` takes two."""
+    has a coroutine that takes a machine's name; those of `steps.WITH_TWO_MACHINES` take two."""
 
     def __init__(self, history: History, limits: NodeLimits) -> None:
         self.servers, workers = LAYOUTS[history.layout]
@@ -122,6 +123,25 @@ class World(abc.ABC):
             await asyncio.sleep(share * self.limits.lease_s)
             await self.repair("")
             await asyncio.sleep(share * self.limits.lease_s / 2)
+
+    @abc.abstractmethod
+    async def start_site(self, name: str) -> None:
+        """Deploy a site whose only replica is on this machine, and wait until every machine serves it."""
+
+    @abc.abstractmethod
+    async def visit(self, name: str) -> tuple[bool, bool]:
+        """Return whether a visitor of this machine gets 200 for `/.zlayer/ready`, and for the site's page."""
+
+    async def lose_private_network(self, name: str, home: str) -> None:
+        """Cut the machine off from the others, but not from visitors. `home` has the site's replica."""
+        await self.start_site(home)
+        await self.isolate(name)
+        await asyncio.sleep(UNREPORTED_S)
+        is_ready, has_page = await self.visit(name)
+        if is_ready and not has_page:
+            raise ViolationError("a machine that is cut off has served no page for a minute, and is still ready")
+        if await self.list_problems() == []:
+            raise ViolationError("a machine has been cut off for a minute, and `zlayer status` names no problem")
 
     @abc.abstractmethod
     async def read_standby(self) -> dict[str, Any]:
@@ -304,7 +324,7 @@ def is_single_loss(steps: tuple[Step, ...]) -> bool:
     since_repair = itertools.takewhile(lambda step: step.action != "repair", reversed(steps[:-1]))
     if any(step.action == "reboot" and not step.pause for step in steps[-2:-1]):
         return False  # that machine has not started yet
-    lasting = (*LOSSES, "cut_pair", "kill_control", "fill_disk", *DISK_FAULTS)
+    lasting = (*LOSSES, "cut_pair", "lose_private_network", "kill_control", "fill_disk", *DISK_FAULTS)
     return steps[-1].action in (*LOSSES, "reboot") and not any(step.action in lasting for step in since_repair)
 
 
@@ -366,7 +386,7 @@ async def play(world: World, history: History, log: list[str]) -> None:
         log.append(f"{world.now():.0f}: {episode.roles}")
         episode.standby_nodes = {episode.roles["standby"]}
         for number, step in enumerate(episode.steps):
-            names = [episode.roles[role] for role in (step.role, step.other)][: 1 + (step.action == "cut_pair")]
+            names = [episode.roles[role] for role in (step.role, step.other)][: 1 + (step.action in WITH_TWO_MACHINES)]
             log.append(f"{world.now():.0f}: {step.action} {' '.join(names)}")
             if is_single_loss(episode.steps[: number + 1]) and (said := await world.predict(names[0])) is not None:
                 episode.predictions[number] = world.now(), said

@@ -18,6 +18,7 @@ from rig.specs import deployment
 
 from histories.failover.rules import ViolationError, World, play
 from histories.failover.simulated_machine import PIDS, Machine, Postgres
+from histories.failover.simulated_site import SimulatedSite
 from histories.failover.steps import History
 from histories.memory_store import MemoryStore, Records
 from histories.simulated import Crashes
@@ -76,6 +77,7 @@ class SimulatedWorld(World):
         self._restored: set[str] = set()  # the machines that have got their snapshots
         self._restored_at = 0.0
         self._stored_at_snapshot: dict[str, bytes] = {}
+        self._site: SimulatedSite | None = None
         self._commands: list[asyncio.Task[object]] = []
 
     async def start(self, group: asyncio.TaskGroup) -> None:
@@ -383,6 +385,17 @@ class SimulatedWorld(World):
     async def isolate(self, name: str) -> None:
         for other in self.names:
             await self.cut_pair(name, other)
+
+    async def start_site(self, name: str) -> None:
+        def find_silent(machine: Machine) -> set[str]:
+            outages = self.cache.snapshot(self.tables.outages) if self._reaches_store(machine) else ()
+            return {node for (node,) in outages}
+
+        self._site = SimulatedSite(self.machines[name], self.machines, self._is_linked, find_silent)
+        self.tasks.append(asyncio.create_task(self._site.run()))
+
+    async def visit(self, name: str) -> tuple[bool, bool]:
+        return self._site.visit(name)
 
     async def power_off(self, name: str) -> None:
         self.machines[name].lose_power()

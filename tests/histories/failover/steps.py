@@ -25,11 +25,12 @@ ACTIONS = {  # name of the worlds' method: weight
     "reset_system": 1,
     "repair": 3,
 }
-# Of machines that are broken, but not dead. The last episode of a history has one of these
+# Of machines that are broken, but not dead. The fourth episode of a history has one of these
 DISK_FAULTS = ("hang_disk", "break_disk", "slow_disk")
 SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot", "boot_all_snapshots")
 CLOCK_JUMPS = ("set_clock_ahead", "set_clock_back")
 BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap", *CLOCK_JUMPS)
+WITH_TWO_MACHINES = ("cut_pair", "lose_private_network")
 LONG = 1.5  # every deadline of fencing has passed
 
 
@@ -39,7 +40,7 @@ class Step(NamedTuple):
     action: str
     role: str = "primary"
     pause: float = LONG  # until the next step, in units of `NodeLimits.gone_s`
-    other: str = "standby"  # the second machine of `cut_pair`
+    other: str = "standby"  # the second machine of an action of `WITH_TWO_MACHINES`
 
 
 class History(NamedTuple):
@@ -65,4 +66,6 @@ def make_history(seed: int) -> History:
     if broken[0].action in (*DISK_FAULTS, *CLOCK_JUMPS) and chance.random() < 0.5:  # a further step meets the fault
         broken = (broken[0]._replace(pause=round(chance.uniform(0, 0.6), 3)), draw(is_last=True))
     episodes += (broken,)
+    if seed % 5 == 1:
+        episodes += ((Step("lose_private_network", chance.choice(ROLES), 0.0, chance.choice(ROLES)),),)
     return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes)
