@@ -120,7 +120,7 @@ def test_an_upgrade_from_the_last_release_loses_no_request_or_row(tmp_path: Path
         "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
         "volumes": [{"name": "data", "target": "/data"}],
         "backup": {"schedule": "never"},
-    } | ({"standby": {}} if nodes > 1 else {})
+    } | ({"standby": {"synchronous": servers == 3}} if nodes > 1 else {})
     shop = partial(deployment, "shop", db=db, app=service(replicas=nodes, endpoints=[]))
     with cluster_of(nodes) as cluster:
         first, machines = cluster.server, {machine.name: machine for machine in cluster.machines}
@@ -129,7 +129,8 @@ def test_an_upgrade_from_the_last_release_loses_no_request_or_row(tmp_path: Path
         cluster.start_servers(servers) if servers > 1 else cluster.start()
         first.deploy(shop(web=service(replicas=3)))
         first.zlayer("exec", "shop/db", "--", "psql", "-c", TABLE)
-        first.wait(lambda: nodes == 1 or "s behind" in first.zlayer("status", check=False).stdout, "the standby", 90)
+        ready = "s behind, synchronous" if servers == 3 else "s behind"
+        first.wait(lambda: nodes == 1 or ready in first.zlayer("status", check=False).stdout, "the standby", 90)
         hosts = first.zlayer("exec", "shop/app", "--", "cat", "/etc/hosts").stdout.splitlines()
         address = next(line.split()[0] for line in hosts if "db" in line.split())
         before = {replica["pid"] for replica in first.replicas("shop/web")}
