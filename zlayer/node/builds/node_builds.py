@@ -21,6 +21,7 @@ from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import make_folder, remove_tree
 from zlayer.base.oom_scores import YIELDING, with_score
+from zlayer.base.privileges import read_capability_mask
 from zlayer.base.process import Child
 from zlayer.errors import BuildFailedError, ConflictError, InvalidError, MissingToolError, ZlayerError
 from zlayer.model.builds import (
@@ -56,6 +57,10 @@ JOIN = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; ex
 # A build sees no process of the node, and its mounts vanish with it.
 ISOLATION = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--ipc")
 _BUILDAH_LIMIT = 1 << 20  # the limit on open files and on processes that buildah sets for RUN
+UID_MAP = Path("/proc/self/uid_map")
+NR_OPEN = Path("/proc/sys/fs/nr_open")  # no process may have a higher limit on open files
+_ALL_USER_IDS = ["0", "0", "4294967295"]  # the map of the machine's own user namespace, see user_namespaces(7)
+_CAP_SYS_RESOURCE = 24  # its bit in capabilities(7)
 _DETAILS_FILE = "details.json"  # the output of `buildah inspect`
 _DEMAND = Demand("the build", error=BuildFailedError)
 
@@ -298,14 +303,24 @@ def _build_words(folder: Path) -> list[str]:
 
 
 def _limit_words() -> list[str]:
-    """Return the options that keep buildah within this process's limits. With buildah 1.39, RUN fails if buildah
-    may not raise them, as on a server that is a container."""
+    """Return the options that keep buildah within those limits of this process that it may not raise, as on a server
+    that is a container. With buildah 1.39, RUN would fail there. Elsewhere, RUN gets buildah's own limits."""
     words = []
     for name, kind in (("nofile", resource.RLIMIT_NOFILE), ("nproc", resource.RLIMIT_NPROC)):
         _, hard = resource.getrlimit(kind)
-        if hard != resource.RLIM_INFINITY and hard < _BUILDAH_LIMIT:
+        if hard != resource.RLIM_INFINITY and hard < _BUILDAH_LIMIT and not _may_raise_limit(kind):
             words.append(f"--ulimit={name}={hard}:{hard}")
     return words
+
+
+def _may_raise_limit(kind: int) -> bool:
+    """Return whether a child may raise a hard limit to buildah's. The capability has no effect on that in a user
+    namespace (setrlimit(2))."""
+    if not read_capability_mask("CapEff") >> _CAP_SYS_RESOURCE & 1:
+        return False
+    if UID_MAP.exists() and UID_MAP.read_text().split() != _ALL_USER_IDS:
+        return False
+    return kind != resource.RLIMIT_NOFILE or int(NR_OPEN.read_text()) >= _BUILDAH_LIMIT
 
 
 def _find_file(folder: Path, name: str) -> Path:
