@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zlayer.cli.output import is_terminal
+
 if TYPE_CHECKING:  # importing records is slow, and the commands that print them import them anyway
     from zlayer.model.api import EndpointView, ServiceDetails
 
@@ -18,11 +20,15 @@ _PROXIES = ("proxyjump", "proxycommand")  # with these, only another machine rea
 
 
 def public_addresses(service: "ServiceDetails") -> list[str]:
-    """Return the URL of each public endpoint, or host:port where a browser cannot open it. The first few URLs of
-    further hosts follow."""
-    addresses = [address for endpoint in service.endpoints if (address := public_address(endpoint))]
-    others = [url for endpoint in service.endpoints for url in endpoint.other_urls]
-    return [*addresses, *others[:_MAX_OTHER_URLS]]
+    """Return the URL of each public endpoint, or host:port where a browser cannot open it."""
+    return [address for endpoint in service.endpoints if (address := public_address(endpoint))]
+
+
+def list_table_addresses(service: "ServiceDetails") -> list[str]:
+    """Return `public_addresses`, and at a terminal also the first few URLs of further hosts. Scripts read one URL for
+    each endpoint."""
+    others = [url for endpoint in service.endpoints for url in endpoint.other_urls] if is_terminal() else []
+    return [*public_addresses(service), *others[:_MAX_OTHER_URLS]]
 
 
 def public_address(endpoint: "EndpointView") -> str:

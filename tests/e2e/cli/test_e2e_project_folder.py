@@ -362,5 +362,6 @@ def test_a_second_host_is_named_but_is_no_second_line_for_scripts(node: Instance
     shop.write({"zlayer.yaml": specs.deployment("shop", web=web)})
     shipped = shop.type("ship")
     assert (shipped.stdout, "also at   http://two.test:8080/" in shipped.stderr) == ("http://one.test:8080/\n", True)
-    for words in (("status",), ("status", "shop")):
-        assert "http://one.test:8080/ http://two.test:8080/" in shop.type(*words).stdout
+    overview, details = shop.type("status"), shop.type("status", "shop")
+    assert all("http://one.test:8080/" in one.stdout and "two.test" not in one.stdout for one in (overview, details))
+    assert "also at http://two.test:8080/" in details.stderr

@@ -20,7 +20,7 @@ from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
-from zlayer.cli.public_address import public_address, public_addresses
+from zlayer.cli.public_address import list_table_addresses, public_address
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.reading import read_file
@@ -178,7 +178,7 @@ def _print_result(client: ApiClient, accepted: DeploymentDetails, state: Deploym
 
 def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
     count = f"{service.replicas}/{service.desired_replicas} ready" if service.rtype == "service" else service.rtype
-    return service.name, count, " ".join(public_addresses(service))
+    return service.name, count, " ".join(list_table_addresses(service))
 
 
 def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_first_judged: bool = True) -> None:

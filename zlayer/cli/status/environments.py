@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from zlayer.cli.output import format_table, format_time_left, printable
-from zlayer.cli.public_address import public_addresses
+from zlayer.cli.public_address import list_table_addresses
 from zlayer.model.api import DeploymentDetails, DeploymentProgress
 
 _HEADINGS = ("STATE", "BRANCH", "COMMIT", "EXPIRES", "URL")
@@ -61,5 +61,5 @@ def _cells(state: DeploymentProgress) -> tuple[str, ...]:
         deployment.branch or "-",
         deployment.note or "-",
         format_time_left(deployment.expires_at),
-        " ".join(address for service in state.services for address in public_addresses(service)) or "-",
+        " ".join(address for service in state.services for address in list_table_addresses(service)) or "-",
     )

@@ -226,7 +226,9 @@ def _print_deployment(state: DeploymentProgress, *, with_node: bool) -> None:
         click.echo(f"\n{printable(text)}")
         for endpoint in service.endpoints:
             address = public_address(endpoint) or endpoint.cluster_address or endpoint.address
-            click.echo(f"  {endpoint.name}: {' '.join((address, *endpoint.other_urls))}")
+            click.echo(f"  {endpoint.name}: {address}")
+            if endpoint.other_urls:  # scripts read one URL for each endpoint
+                click.echo(f"    also at {' '.join(endpoint.other_urls)}", err=True)
         for line in (*(f"DNS failing: {problem}" for problem in service.dns_problems), *_scale_lines(service)):
             click.echo(printable(f"  {line}"))
         if service.instances:

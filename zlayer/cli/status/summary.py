@@ -7,7 +7,7 @@ import click
 
 from zlayer.cli.colours import has_colours
 from zlayer.cli.output import format_age, format_table, format_time_left, printable, slashed_name
-from zlayer.cli.public_address import public_addresses
+from zlayer.cli.public_address import list_table_addresses
 from zlayer.cli.status.environments import place_of, previews_summary
 from zlayer.cli.status.overview import MAX_FINDINGS, ClusterState, Finding, headline, list_findings
 from zlayer.cli.status.standbys import describe_standby
@@ -136,7 +136,7 @@ def _service_row(service: ServiceDetails, notes: Mapping[str, str]) -> tuple[str
     if service.rtype != "service":
         return name, service.rtype, "-", image, notes.get(name, "-")
     ready = f"{service.replicas}/{service.desired_replicas}"
-    return name, service.shown_state, ready, image, " ".join(public_addresses(service)) or "-"
+    return name, service.shown_state, ready, image, " ".join(list_table_addresses(service)) or "-"
 
 
 def shorten_image(reference: str) -> str:
