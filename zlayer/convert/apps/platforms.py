@@ -160,7 +160,11 @@ class _Reader:
         nixpacks = self._project.decode(file, Nixpacks)
         unused = [f"the commands of {name}" for name, phase in nixpacks.phases.items() if phase.cmds]
         for phase in nixpacks.phases.values():
-            self._system_packages |= {check_plain(name, file) for name in phase.apt_pkgs if name != "..."}
+            packages = {check_plain(name, file) for name in phase.apt_pkgs if name != "..."}
+            if self._project.is_established:  # the names are Ubuntu's; one that Debian lacks would fail the build
+                unused += packages
+            else:
+                self._system_packages |= packages
             unused += self._add_nix_packages(phase.nix_pkgs)
         self._declare_start(str(nixpacks.start.get("cmd", "")), file)
         self.name_unused(file, [*unused, *(f"the variable {name}" for name in nixpacks.variables)])

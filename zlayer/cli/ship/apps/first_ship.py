@@ -24,7 +24,7 @@ from zlayer.client.responses import decode_response
 from zlayer.convert import deployment_name
 from zlayer.convert.apps.deployment_text import locate_build, write_deployment
 from zlayer.convert.apps.dockerfile_text import DOCKERFILE, write_dockerfile
-from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, RELEASE, WEB, App
+from zlayer.convert.apps.findings import OWN_HOST, OWN_URL, RELEASE, WEB, App, Processes, list_services
 from zlayer.convert.apps.layout import Layout, find_layout, read_single
 from zlayer.convert.apps.plan import API, Plan, plan_apps
 from zlayer.convert.apps.project import Project
@@ -100,18 +100,29 @@ def _choose_layout(project: Project, marker: str, deployed: Deployed, dialog: Di
     if not (marker and deployed.is_running) or any("disposable" in one for one in deployed.services.values()):
         return find()
     with suppress(InvalidError):  # an earlier release may have accepted the project
-        if _has_newer_services(layout := find(), deployed):
+        if _has_newer_services(project, marker, layout := find(), deployed):
             return layout
     project.is_established = True
     return read_single(project, marker)
 
 
-def _has_newer_services(layout: Layout, deployed: Deployed) -> bool:
+def _has_newer_services(project: Project, marker: str, layout: Layout, deployed: Deployed) -> bool:
     """Return whether today's rules have made the deployment, on a cluster that does not know `disposable`."""
     runtime = layout.parts[0].runtime
-    is_bot = runtime.is_bot and WEB not in deployed.services
+    if layout.api is not None and API in deployed.services:
+        return True
+    if runtime.is_bot and WEB not in deployed.services:
+        earlier = list_services(_read_earlier_processes(project, marker))
+        return WEB in earlier or not earlier
     is_pushed = runtime.push is not None and f"{WEB}-{RELEASE}" in deployed.services
-    return is_bot or is_pushed or (layout.api is not None and API in deployed.services)
+    return is_pushed and RELEASE not in _read_earlier_processes(project, marker)
+
+
+def _read_earlier_processes(project: Project, marker: str) -> Processes:
+    """Return the processes that the rules of earlier releases give the project. Raises ZlayerError."""
+    established = project.without(())
+    established.is_established = True
+    return read_single(established, marker).parts[0].runtime.processes
 
 
 def _choose_folder(dialog: Dialog, what: str, folders: Sequence[str]) -> str:

@@ -13,7 +13,7 @@ from zlayer.convert.apps.node.frameworks import VARIABLES, check_version, find_f
 from zlayer.convert.apps.node.package_json import FILE, Package, list_local_packages
 from zlayer.convert.apps.node.recipe import write_recipe
 from zlayer.convert.apps.node.start import LISTENS, check_site, describe_site, find_port, find_start
-from zlayer.convert.apps.node.tables import find_tables
+from zlayer.convert.apps.node.tables import find_tables, with_locked_prisma
 from zlayer.convert.apps.node.tools import choose_manager, find_major
 from zlayer.convert.apps.project import Project
 
@@ -37,6 +37,7 @@ def read(project: Project, declared: Declared) -> Runtime:
         *_search_packages(project),
     }
     manager, bot = choose_manager(top, top_package), find_bot(project, packages)
+    package = with_locked_prisma(top, package, manager.lock)
     major, origin = find_major(top, top_package, declared.env, manager.lock)
     recipe = write_recipe(project, package, manager, major)
     start = find_start(project, declared, package, framework, manager.run, bot)

@@ -57,7 +57,8 @@ def find_start(
     if framework.package == "next" and project.locate(r"""output: *["']export""", r"^next\.config"):
         site = project.find(r"""distDir: *["']([^"']+)""", r"^next\.config") or "out"
     if not site and WEB not in processes and not _is_only_worker(processes, package):
-        for command, origin in _list_commands(project, package, framework, run):
+        stays_private = project.is_established and bool(processes.keys() - {RELEASE})
+        for command, origin in _list_commands(project, package, framework, run, stays_private=stays_private):
             processes = with_process(processes, WEB, command, origin)
         if WEB not in processes and package.build_script and framework.site:
             site = _find_output(project, framework)
@@ -123,8 +124,11 @@ def _is_only_worker(processes: Processes, package: Package) -> bool:
     return any(script in declared for script in package.start_scripts.values())
 
 
-def _list_commands(project: Project, package: Package, framework: Framework, run: str) -> Iterator[tuple[str, str]]:
-    """Yield the commands that may start the server, each with its origin, the best first."""
+def _list_commands(
+    project: Project, package: Package, framework: Framework, run: str, *, stays_private: bool
+) -> Iterator[tuple[str, str]]:
+    """Yield the commands that may start the server, each with its origin, the best first. `stays_private`: the app's
+    workers are deployed already, so only the commands that 0.5.0 knew may add a public service."""
     for name, script in package.start_scripts.items():
         watched = find(r"^nodemon\b[^&|;]*? ([\w./-]+(?<!\.ts))$", script.strip())
         if watched and "--exec" not in script:
@@ -135,10 +139,12 @@ def _list_commands(project: Project, package: Package, framework: Framework, run
         yield framework.server, framework.package
     is_bun = run == "bun run"
     files = rf"^({re.escape(str(package.main))}|(src/)?(server|index|app|main)\.[cm]?[jt]s)$"
-    main = project.locate(f"{LISTENS}|{_SERVED_BY_BUN}" if is_bun else LISTENS, files)
+    # The entry of a site may export its `app`, too, as in Svelte's template
+    may_be_server = not (framework.site or stays_private)
+    main = project.locate(f"{LISTENS}|{_SERVED_BY_BUN}" if is_bun and may_be_server else LISTENS, files)
     if main and (is_bun or not main.endswith("ts")):
         yield _run_file(main, run), main
-    elif main and "tsx" in package.versions and not framework.site:
+    elif main and "tsx" in package.versions and may_be_server:
         yield f"tsx {check_plain(main, FILE)}", main
 
 

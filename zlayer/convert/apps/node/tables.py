@@ -1,13 +1,24 @@
 """Finds the command that creates the tables of an app for Node.js."""
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from zlayer.convert.apps.findings import RELEASE, Process, Processes, with_process
 from zlayer.convert.apps.node.package_json import Package
 from zlayer.convert.apps.project import Project
 
-_NEWEST = 1000  # for a range such as `latest`
+_NEWEST = 1000  # for a range such as `latest`, without a lock file
+_LOCKED_PRISMA = re.compile(
+    r""""node_modules/prisma": *\{\s*"version": *"(\d+)"""  # npm
+    r"|^ +/?prisma@(\d+)\."  # pnpm
+    r"""|^"?prisma@.*:\s+version:? "?(\d+)"""  # Yarn
+    r"""|\["prisma@(\d+)\.""",  # Bun
+    re.MULTILINE,
+)
+_PRISMA_OF_EARLIER_RELEASES = "7"  # its row has the commands that 0.5.0 wrote for each version
 # drizzle-kit exits with 0 after an error, and if nobody answers whether it may drop data. Only its output shows success
 _DRIZZLE_PUSH = (
     "timeout 240 drizzle-kit push </dev/null 2>&1 | tee /tmp/push; "
@@ -60,6 +71,20 @@ class Tables(NamedTuple):
     processes: Processes
     push: Process | None
     warnings: Sequence[str]
+
+
+def with_locked_prisma(project: Project, package: Package, lock: str) -> Package:
+    """Return the package with the major version of Prisma that is installed for a range such as `latest`. `project`:
+    the folder with the lock file."""
+    if "prisma" not in package.versions or package.find_major("prisma") is not None:
+        return package
+    if locked := _LOCKED_PRISMA.search(project.read_start(lock)):
+        major = "".join(locked.groups(""))
+    elif project.is_established:
+        major = _PRISMA_OF_EARLIER_RELEASES
+    else:
+        return package
+    return replace(package, dev_dependencies={**package.dev_dependencies, "prisma": major})
 
 
 def list_generators(package: Package) -> list[str]:

@@ -79,7 +79,7 @@ class Requirements(NamedTuple):
 def read_requirements(project: Project) -> Requirements:
     """Raises InvalidError."""
     meta, lock, warnings = project.decode("pyproject.toml", Pyproject), project.select(*_INSTALLS)[0], []
-    if lock.endswith(".lock") and "requirements.txt" in project.names:
+    if lock.endswith(".lock") and "requirements.txt" in project.names and not project.is_established:
         locked = _list_names(_read_locked(project, lock))
         wished = (
             _list_names([line.partition("[")[0]])
@@ -121,7 +121,7 @@ def find_version(project: Project, requirements: Requirements, env: Mapping[str,
     origin = f"{lock} is from {year}" if year else "pyproject.toml" if wish else "the default"
     pins = [*requirements.lines, *_read_locked(project, lock)]
     usual = choose_version(wish, tags, "pyproject.toml")
-    if not (old := _find_without_wheel(pins, usual)):
+    if project.is_established or not (old := _find_without_wheel(pins, usual)):
         return usual, origin
     fitting = [tag for tag in tags if not _find_without_wheel(pins, tag)]
     return choose_version(wish, [*fitting, *tags], "pyproject.toml"), f"the pin of {old} needs it"
