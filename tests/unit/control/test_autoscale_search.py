@@ -71,6 +71,11 @@ def test_waves_lose_fewer_requests_than_with_knative_and_cost_less_than_with_hpa
     assert replica_s <= hpa_replica_s
 
 
+@pytest.mark.parametrize("seed", [3, 16, 36, 90])
+def test_chance_in_one_measurement_does_not_make_a_wave_count_as_a_spike(seed: int) -> None:
+    assert simulate(WAVES, Zlayer(WAVES, seed), seed=seed, start_s=3.7).short_s <= 10
+
+
 @FEWER_ROUNDS
 @pytest.mark.parametrize("together", [1, 5, 20], ids=["single", "small pages", "large pages"])
 def test_steady_random_load_causes_no_more_changes_than_the_average_alone(rounds: int, together: int) -> None:

@@ -18,7 +18,7 @@ _CATCH_UP_S = 5.0  # with `rps`, the replicas should answer the held requests wi
 _DEVIATIONS = 3.0
 # For a while after a surge, less evidence is enough: not every node may have reported its whole new rate yet
 _CORRECTING_S = 8.0
-_CORRECTING_DEVIATIONS = 2.0
+_LIKELY_DEVIATIONS = 2.0
 _SIMILAR = 3.0  # a surge of up to this many times a recent spike may be another spike
 _SPIKE_MEMORY_S = 900.0
 
@@ -45,29 +45,31 @@ def follow_surge(
 ) -> tuple[Surge, Need | None]:
     """Return the updated memory, and the need of a confirmed surge. `count`: the desired number of replicas."""
     is_correcting = now < surge.confirmed_at + _CORRECTING_S
-    need = max(_surging_needs(count, targets, load, limits, is_correcting=is_correcting), default=None)
+    need = max(_surging_needs(count, targets, load, limits, is_likely=is_correcting), default=None)
+    is_doubtful = need is None
+    if is_doubtful and surge.since is not None:  # one measurement that is lower by chance must not end a surge
+        need = max(_surging_needs(count, targets, load, limits, is_likely=True), default=None)
     spike_need = surge.spike_need if now < surge.spike_at + _SPIKE_MEMORY_S else 0.0
     over = msgspec.structs.replace(surge, since=None, need=0.0)
-    if need is None and (surge.since is None or is_correcting):
+    # What began with less evidence was only noise
+    if need is None and (surge.since is None or surge.since < surge.confirmed_at + _CORRECTING_S):
         return over, None
     if need is None:
         return msgspec.structs.replace(over, spike_at=now, spike_need=max(spike_need, surge.need)), None
     since = load.measured_at if surge.since is None else min(surge.since, load.measured_at)
     may_be_spike = need.replicas <= _SIMILAR * spike_need and load.held == 0
-    if load.measured_at < since + (limits.spike_s if may_be_spike else limits.surge_s):
+    if load.measured_at < since + (limits.spike_s if may_be_spike or is_doubtful else limits.surge_s):
         return msgspec.structs.replace(surge, since=since, need=max(surge.need, need.replicas)), None
     return msgspec.structs.replace(over, confirmed_at=now), need
 
 
-def _surging_needs(
-    count: int, targets: Targets, load: Load, limits: AutoscaleLimits, *, is_correcting: bool
-) -> list[Need]:
-    """Return the need by each target that the load exceeds beyond doubt."""
+def _surging_needs(count: int, targets: Targets, load: Load, limits: AutoscaleLimits, *, is_likely: bool) -> list[Need]:
+    """Return the need by each target that the load exceeds beyond doubt. `is_likely`: less evidence is enough."""
     room, needs = count * (1 + limits.surge_margin), []
     waiting = f", {load.held} waiting" if load.held else ""
     if targets.rps is not None and load.rps is not None:
         demand = load.rps + load.held / _CATCH_UP_S
-        replicas, deviations = (count, _CORRECTING_DEVIATIONS) if is_correcting else (room, _DEVIATIONS)
+        replicas, deviations = (count, _LIKELY_DEVIATIONS) if is_likely else (room, _DEVIATIONS)
         if _exceeds(demand * load.over_s, replicas * targets.rps * load.over_s, deviations):
             why = f"a surge to {load.rps:.0f} requests/s{waiting}, target {targets.rps} each"
             needs.append(Need(demand / targets.rps, why))
