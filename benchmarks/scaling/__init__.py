@@ -17,6 +17,7 @@ from benchmarks.scaling.peers import Floor, Hpa, Knative
 from benchmarks.scaling.simulation import Scaler, simulate
 
 ROUNDS = 3
+NODES = 4  # at the same time; with fewer loads, the rounds of one load run side by side, too
 STAGGER_S = 7.0  # between the starts of two runs, so that their containers do not start at the same time
 QUICK_FACTOR = 0.2
 
@@ -112,9 +113,9 @@ class _Bench:
         seeds = range(1, min(ROUNDS, plan.rounds) + 1)
         with contextlib.ExitStack() as stack:
             for place, load in enumerate(loads):
-                thread = stack.enter_context(ThreadPoolExecutor(1))
+                thread = stack.enter_context(ThreadPoolExecutor(max(1, NODES // len(loads))))
                 run = load.shortened(QUICK_FACTOR) if plan.is_quick and load is not BURST else load
-                rounds = [thread.submit(_run_round, run, seed, place * STAGGER_S, plan) for seed in seeds]
+                rounds = [thread.submit(_run_round, run, seed, (place + seed - 1) * STAGGER_S, plan) for seed in seeds]
                 for case in (case for case in cases if case.load is load):
                     case.rounds = rounds
             yield
