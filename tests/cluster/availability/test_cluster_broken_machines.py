@@ -3,11 +3,13 @@
 import asyncio
 import json
 import time
+from pathlib import Path
 
 import pytest
 from histories.failover.real import real_world, run_on_nodes, set_link
 from histories.failover.rules import settle
 from histories.failover.steps import History, Step
+from rig.block_disk import BlockDisk
 from rig.cluster import cluster_of
 from rig.specs import deployment, service
 
@@ -54,6 +56,21 @@ def test_a_node_without_its_private_network_is_ready_only_if_it_can_serve_a_site
         assert (server.try_get("/.zlayer/ready"), server.try_get("/")) == (200, 200)
         set_link(server, worker, is_cut=False)
         worker.wait(lambda: worker.try_get("/.zlayer/ready") == worker.try_get("/") == 200, "its return", 90)
+
+
+def test_visitors_avoid_the_only_server_while_its_disk_hangs(tmp_path: Path) -> None:
+    with cluster_of(2) as cluster:
+        server, worker = cluster.machines
+        server.data.mkdir()
+        with BlockDisk(server.space, tmp_path / "disk", server.data) as disk:
+            cluster.start()
+            server.deploy(deployment("site", web=service("web:v1", placement={"nodes": [worker.name]})))
+            server.wait(lambda: server.try_get("/.zlayer/ready") == server.try_get("/") == 200, "its first page", 60)
+            disk.hang()
+            server.wait(lambda: server.try_get("/.zlayer/ready") == 503, "that visitors avoid it", 90)
+            assert (worker.try_get("/.zlayer/ready"), worker.try_get("/")) == (200, 200)
+            disk.thaw()
+            server.wait(lambda: server.try_get("/.zlayer/ready") == server.try_get("/") == 200, "its return", 90)
 
 
 @pytest.mark.long

@@ -61,7 +61,9 @@ class SimulatedSite:
             state=SimpleNamespace(assignment=_REPLICA), status=lambda: SimpleNamespace(is_ready=True)
         )
         replicas = {"web": replica} if machine is self._home else {}
-        isolation = Isolation(replicas, VirtualClock(), machine.fence.servers, SimpleNamespace(read_failing=tuple))
+        isolation = Isolation(
+            replicas, VirtualClock(), machine.fence.servers, SimpleNamespace(read_failing=tuple, disk=None)
+        )
         isolation.reaches_any_node = reaches_any
         self._isolations[machine.name] = isolation
         peers = [SimpleNamespace(node=other.name) for other in others]

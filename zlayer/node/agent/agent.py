@@ -142,7 +142,9 @@ class Agent:
             self.machine,
         )
         self.disk = self._stats.disk = DiskProbe((paths.data, paths.volumes), clock, self._stats.send_now)
-        self.isolation = Isolation(self._replicas, clock, self._fence.servers, self._stats)
+        self.isolation = Isolation(
+            self._replicas, clock, self._fence.servers, self._stats, is_server=node.role == "server"
+        )
         self._dns = NodeDns(config.network, network, proxy, clock, events)
         on_applied = self._stats.note_routing
         logins = EndpointLogins(upstream, unseal_secret)

@@ -1,12 +1,14 @@
 """When a node that reaches no other node asks visitors to avoid it."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from zlayer.config import SpecLimits
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.deployment import Timeouts
 from zlayer.model.edge.routing import Listener, Route, Routing
-from zlayer.node.agent.network.isolation_core import serves_no_site
+from zlayer.node.agent.network.isolation_core import can_leave_visitors_to_workers, serves_no_site
 from zlayer.spec import parse
 
 TEXT = """\
@@ -48,3 +50,13 @@ def test_one_site_with_all_its_needs_keeps_the_node_ready(public, local, failing
     listeners += [listener(name, internal=True) for name in ("web", "api", "db")]
     routing = Routing(revision=1, listeners=tuple(listeners))
     assert serves_no_site(routing, map(replica, local.split()), {("shop", failing)}) == is_useless
+
+
+@pytest.mark.parametrize(
+    ("servers", "drained", "silent", "can_leave"),
+    [("", "", "", True), ("", "a", "", True), ("", "a", "b", False), ("s a b", "", "", False)],
+)
+def test_only_a_single_server_with_a_working_node_beside_it_judges_its_own_disk(servers, drained, silent, can_leave):
+    peers = [SimpleNamespace(node=name) for name in ("a", "b")]
+    orders = SimpleNamespace(peers=peers, servers=servers.split(), drained=drained.split(), silent=silent.split())
+    assert can_leave_visitors_to_workers(orders) == can_leave

@@ -1,4 +1,5 @@
-"""Notices that the node is cut off from all other nodes, and whether visitors should then avoid it."""
+"""Decides whether visitors should avoid the node in the cases that no server can judge: the node is cut off from all
+other nodes, or it is the only server and its disk is broken."""
 
 from collections.abc import Awaitable, Callable, Mapping
 
@@ -6,7 +7,7 @@ from zlayer.base.clock import Clock, round_to_second
 from zlayer.model.ids import AllocationId
 from zlayer.model.orders import NodeOrders
 from zlayer.node.agent.fence import Fence
-from zlayer.node.agent.network.isolation_core import ServiceKey, serves_no_site
+from zlayer.node.agent.network.isolation_core import ServiceKey, can_leave_visitors_to_workers, serves_no_site
 from zlayer.node.agent.replica.replica import Replica
 from zlayer.node.agent.reports import StatsReporter
 
@@ -30,7 +31,10 @@ class Isolation:
         clock: Clock,
         servers: Fence,
         stats: StatsReporter,
+        *,
+        is_server: bool = False,
     ) -> None:
+        self._is_server = is_server
         self._replicas = replicas
         self._clock = clock
         self._servers = servers
@@ -39,20 +43,27 @@ class Isolation:
         self._failed_at: dict[ServiceKey, float] = {}
         self.orders: NodeOrders | None = None
         self.reaches_any_node: Callable[[], Awaitable[bool]] = _reaches_any
-        self.is_useless = False  # the node is cut off, and none of its sites works without the others
+        self.is_useless = False  # visitors should use other nodes
 
     async def turn(self) -> None:
         """Wait, and check once. Raises OSError."""
         await self._clock.sleep(round_to_second(CHECK_S))
         orders, now = self.orders, self._clock.now()
         if orders is None or not self._may_be_cut_off(orders) or await self.reaches_any_node():
-            self._unanswered, self._failed_at, self.is_useless = 0, {}, False
+            self._unanswered, self._failed_at = 0, {}
+            self.is_useless = orders is not None and await self._is_broken_server(orders)
             return
         self._unanswered += 1
         self._failed_at |= {(one.deployment.lower(), one.service): now for one in self._stats.read_failing() or ()}
         failing = {key for key, at in self._failed_at.items() if now < at + FAILURE_KEPT_S}
         ready = [replica.state.assignment for replica in self._replicas.values() if replica.status().is_ready]
         self.is_useless = self._unanswered >= UNANSWERED_CHECKS and serves_no_site(orders.routing, ready, failing)
+
+    async def _is_broken_server(self, orders: NodeOrders) -> bool:
+        """The store is on the broken disk, so the only server cannot record that the cluster should avoid it."""
+        disk = self._stats.disk
+        is_broken = self._is_server and disk is not None and bool(disk.problem)
+        return is_broken and can_leave_visitors_to_workers(orders) and await self.reaches_any_node()
 
     def _may_be_cut_off(self, orders: NodeOrders) -> bool:
         are_all_silent = all(peer.node in orders.silent for peer in orders.peers)

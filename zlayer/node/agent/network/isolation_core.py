@@ -1,9 +1,10 @@
-"""Decides whether a node that reaches no other node can still serve a site. Pure."""
+"""Decides whether visitors should avoid a node that no server can judge. Pure."""
 
 from collections.abc import Container, Iterable
 
 from zlayer.model.allocation import Assignment
 from zlayer.model.edge.routing import Route, Routing
+from zlayer.model.orders import NodeOrders
 
 ServiceKey = tuple[str, str]  # a deployment's name in lower case, and a service
 
@@ -26,6 +27,12 @@ def serves_no_site(routing: Routing, ready: Iterable[Assignment], failing: Conta
     while lacking := {key for key in working if not needs[key] <= working}:
         working -= lacking
     return bool(public) and not any(_key_of(route) in working for route in public)
+
+
+def can_leave_visitors_to_workers(orders: NodeOrders) -> bool:
+    """Return whether the cluster has a single server, and another node that took visitors at the time of the orders."""
+    avoided = {*orders.drained, *orders.silent}
+    return len(orders.servers) <= 1 and any(peer.node not in avoided for peer in orders.peers)
 
 
 def _key_of(route: Route) -> ServiceKey:
