@@ -53,7 +53,7 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     names: tuple[NamedService, ...] = ()  # every service of the cluster, for the node's DNS service
     # Running containers by node; empty in a cluster of one node
     containers: dict[NodeId, tuple[PolicyContainer, ...]] = {}
-    servers: tuple[str, ...] = ()  # address:port of every server's node link; empty with a single server
+    servers: tuple[str, ...] = ()  # address:port of every server's node link; a server may have several
     edition: EditionRecord = FIRST_EDITION  # the cluster's edition: orders hold no newer fields
     images: tuple[NeededImage, ...] = ()  # of the whole cluster: the node keeps those that it has
     # Deployment's key and name of each service and job of the cluster, whose logs and history the node keeps. None: an

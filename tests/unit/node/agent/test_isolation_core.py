@@ -54,9 +54,10 @@ def test_one_site_with_all_its_needs_keeps_the_node_ready(public, local, failing
 
 @pytest.mark.parametrize(
     ("servers", "drained", "silent", "can_leave"),
-    [("", "", "", True), ("", "a", "", True), ("", "a", "b", False), ("s a b", "", "", False)],
+    [("own mesh", "", "", True), ("", "a", "", True), ("", "a", "b", False), ("own a b", "", "", False)],
 )
 def test_only_a_single_server_with_a_working_node_beside_it_judges_its_own_disk(servers, drained, silent, can_leave):
-    peers = [SimpleNamespace(node=name) for name in ("a", "b")]
-    orders = SimpleNamespace(peers=peers, servers=servers.split(), drained=drained.split(), silent=silent.split())
+    peers = [SimpleNamespace(node=name, endpoints=(f"{name}:3671",)) for name in ("a", "b")]
+    links = [f"{host}:3670" for host in servers.split()]
+    orders = SimpleNamespace(peers=peers, servers=links, drained=drained.split(), silent=silent.split())
     assert can_leave_visitors_to_workers(orders) == can_leave

@@ -30,9 +30,11 @@ def serves_no_site(routing: Routing, ready: Iterable[Assignment], failing: Conta
 
 
 def can_leave_visitors_to_workers(orders: NodeOrders) -> bool:
-    """Return whether the cluster has a single server, and another node that took visitors at the time of the orders."""
+    """Return whether all other nodes are workers, and one of them took visitors at the time of the orders."""
+    servers = {place.rpartition(":")[0] for place in orders.servers}
+    has_other_server = any(place.rpartition(":")[0] in servers for peer in orders.peers for place in peer.endpoints)
     avoided = {*orders.drained, *orders.silent}
-    return len(orders.servers) <= 1 and any(peer.node not in avoided for peer in orders.peers)
+    return not has_other_server and any(peer.node not in avoided for peer in orders.peers)
 
 
 def _key_of(route: Route) -> ServiceKey:
