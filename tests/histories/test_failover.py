@@ -7,8 +7,10 @@ import pytest
 from rig.data.row_client import longest_pause_s
 
 from histories.failover.rules import find_overlaps, settle
-from histories.failover.simulated import SimulatedWorld, simulate
+from histories.failover.simulated import TICK_S, SimulatedWorld, simulate
 from histories.failover.steps import History, Step, make_history
+from zlayer.data.standby.commits_core import STALLED_S
+from zlayer.data.standby.standby_commits import CHECK_S
 from zlayer.errors import ForbiddenError
 
 CUT = Step("cut_pair", "primary", 0.2, "standby")
@@ -140,6 +142,19 @@ async def test_commits_do_not_wait_for_a_planned_stop_of_the_standby(world, role
     await world.drain(roles["standby"])
     await asyncio.sleep(30)
     assert longest_pause_s(world.acks, roles["primary"], begun_at, world.now()) < 4
+
+
+@in_world()
+async def test_commits_wait_for_a_lost_standby_no_longer_than_one_check_and_the_limit(world, roles) -> None:
+    for phase_s in (0.2, 0.7, 1.2, 1.7):
+        await asyncio.sleep(phase_s)
+        begun_at = world.now()
+        await world.cut_pair(roles["primary"], roles["standby"])
+        while (await world.read_standby()).get("is_synchronous"):  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(0.05)
+        assert world.now() - begun_at <= TICK_S + CHECK_S + STALLED_S
+        await world.repair("")
+        await settle(world)
 
 
 @in_world()

@@ -8,6 +8,7 @@ from zlayer.data.standby.commits_core import (
     BARRIER_COMMAND,
     CHANGE_COMMAND,
     READ_COMMAND,
+    STALLED_S,
     STUCK_S,
     Commits,
     follow_flush,
@@ -45,6 +46,9 @@ class CommitsStep(Positions):
         if primary is None:
             memory.unanswered_since = None
         commits = await self._read(primary) if primary is not None else None
+        read_at = self._now()
+        if commits is not None:  # before any write: the store may have lost its leader with the standby's machine
+            memory.stall = follow_stall(memory.stall, commits, read_at)
         if not await self._may_serve(home, primary, commits):  # the standby cannot connect, which is no stall
             memory.stall = None
             return CHECK_S if self._record.is_behind else CHANGING_S
@@ -53,12 +57,12 @@ class CommitsStep(Positions):
         if primary is None or commits is None:
             memory.stall = None
             return pause_s
-        memory.stall = follow_stall(memory.stall, commits, self._now())
+        stalled_s = read_at - memory.stall.since if memory.stall is not None else 0.0
         step, why = next_step(
             self._record,
             commits,
             obstacle="the database's volume is being changed" if is_replaced else self._find_obstacle(),
-            stalled_s=self._now() - memory.stall.since if memory.stall is not None else 0.0,
+            stalled_s=stalled_s,
             barrier=memory.barriers.get(record.period),
             earlier=min(memory.position or commits.position, commits.position),
         )
@@ -80,7 +84,7 @@ class CommitsStep(Positions):
             case "wait":
                 waiting_volume = record.waiting_volume if self._record.period else ""
                 await self._change(why_one_copy=why if self._wants_synchronous else "", waiting_volume=waiting_volume)
-                return pause_s
+                return min(pause_s, STALLED_S - stalled_s) if self._record.period else pause_s
         return CHANGING_S
 
     async def _is_flush_late(self, commits: Commits | None) -> bool:
