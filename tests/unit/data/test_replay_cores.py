@@ -1,5 +1,6 @@
 """The decisions of a restore to a moment. The lines are in the formats of pg_waldump 15 and 17."""
 
+from datetime import datetime
 from pathlib import Path
 
 import msgspec
@@ -16,7 +17,7 @@ from zlayer.model.storage.data import NOT_TESTED, DataBackup, Proof
 from zlayer.model.storage.generations import Generation
 from zlayer.model.storage.histories_core import TableFile, find_runs
 from zlayer.model.storage.lineage_core import Lineage
-from zlayer.model.storage.moments_core import Covering, FileChange, find_covering, name_changes
+from zlayer.model.storage.moments_core import Covering, FileChange, find_covering, format_utc, name_changes
 from zlayer.node.agent.continuous.replay_core import select_before, select_run, without_overlaps
 from zlayer.node.agent.continuous.table_names import TableNames
 from zlayer.node.agent.continuous.waldump_core import LargeChanges, LastCommit
@@ -113,6 +114,15 @@ def test_marks_have_names_where_one_is_known_and_leave_indexes_out() -> None:
         "a table or index without a known name: dropped, emptied or rewritten",
         "the table in file 6: 1000 rows deleted",
     ]
+
+
+@pytest.mark.parametrize("end", ["since", "until"])
+def test_an_end_of_a_history_can_be_restored_as_it_is_printed(end: str) -> None:
+    span = msgspec.structs.replace(SPAN, since=1_800_000_000.0000002, until=1_800_000_900.0000007)
+    record = ContinuousRecord(targets=(TargetChanges(target="a", spans=(span,)),))
+    typed = datetime.fromisoformat(format_utc(getattr(span, end))).timestamp()
+    assert typed != getattr(span, end)
+    assert find_covering(record, typed) == Covering("a", span, getattr(span, end))
 
 
 def test_the_newest_moment_is_that_of_the_target_which_reaches_furthest() -> None:

@@ -16,6 +16,7 @@ MANY_ROWS = 1000  # a transaction that deletes or updates so many rows of a tabl
 MAX_MARKS = 5000
 FIRST_USER_FILE = 16384  # lower numbers are of system catalogs
 ChangeKind = Literal["deleted", "updated", "removed", "database"]
+_PRINTED_S = 1e-6  # advice names the ends of a history, rounded to microseconds
 _REMOVED = "dropped, emptied or rewritten"
 
 
@@ -85,7 +86,10 @@ def find_covering(record: ContinuousRecord, at: float | None) -> Covering | None
         kept = {known.target: span for known in record.targets for span in known.spans if span.since < end}
         return max((Covering(*one, None) for one in kept.items()), key=lambda one: one.span.until, default=None)
     spans = ((known.target, span) for known in record.targets for span in reversed(known.spans))
-    return next((Covering(target, span, at) for target, span in spans if span.since <= at <= span.until), None)
+    for target, span in spans:
+        if span.since - _PRINTED_S < at < span.until + _PRINTED_S:
+            return Covering(target, span, min(max(at, span.since), span.until))
+    return None
 
 
 def is_newer(record: ContinuousRecord, backups: Iterable[DataBackup]) -> bool:
