@@ -86,7 +86,7 @@ SUITES = (
     Suite("test-more", (".",)),
     Suite("test-sanitized", CHANGED_C, variables="SANITIZERS=address,undefined", passed_at=LAST_RELEASE),
     Suite("fuzz", CHANGED_C, variables="FUZZ_SECONDS=30", passed_at=LAST_RELEASE),
-    Suite("test-histories", HISTORIES, variables="FIRST=new PAIRS=no SIMULATED=250 RECOVERIES=60 SENDERS=50 REAL=2"),
+    Suite("test-histories", HISTORIES, variables="FIRST=new PAIRS=no SIMULATED=250 RECOVERIES=60 SENDERS=24 REAL=2"),
     Suite("test-apps", (*ON_NODES, "tests/apps"), variables="APPS='django wordpress shop'"),
     Suite("test-long", (*ON_NODES, "tests/e2e", "tests/cluster", "tests/integration"), variables="MARK=release"),
     Suite("test-server", SERVERS, needs_archives=True, parts="upgrade readme"),

@@ -16,6 +16,7 @@ After each ship, these rules are checked:
 import contextlib
 import itertools
 import logging
+import math
 import random
 import re
 import shutil
@@ -24,6 +25,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,6 +37,7 @@ from zlayer.model.security.secrets import SecretRequest
 from zlayer.model.workload import fingerprint
 
 PER_SERVER = 20  # histories
+SERVERS = 8  # at once: a history takes most of a minute, and mostly waits for rollouts
 COMPOSE = """\
 services:
   web:
@@ -209,6 +212,7 @@ class History:
                 server.call(server.plane.admission.undo(self._name, to=before.revision))
             else:
                 server.roll_back(self._name, before.revision)
+                self._is_head_deployed = False  # the next deploy ends the state `rolled-back`, with a revision
             assert self._observe().env == before.env, "rule 9: the way back"
 
     def _clone(self) -> Sender:
@@ -463,20 +467,27 @@ def _read_values(path: Path) -> dict[str, str | None]:
     return dict(line.split("=") for line in path.read_text().split()) if path.exists() else {}
 
 
-def main(first: int, count: int) -> int:
-    """Run histories, and print those that fail."""
+def run_on_one_server(seeds: range) -> Counter[str]:
+    """Run histories, print those that fail, and return how their ships have ended."""
     logging.disable(logging.WARNING)
     counts = Counter[str]()
-    for start in range(first, first + count, PER_SERVER):
-        with tempfile.TemporaryDirectory(prefix="zt-senders-") as folder, Server(Path(folder)) as server:
-            for seed in range(start, min(start + PER_SERVER, first + count)):
-                history = History(server, Path(folder, str(seed)), seed)
-                try:
-                    history.run()
-                except AssertionError as exc:
-                    counts["FAILED histories"] += 1
-                    print(f"seed {seed}: {exc}", flush=True)
-                counts += history.counts
+    with tempfile.TemporaryDirectory(prefix="zt-senders-") as folder, Server(Path(folder)) as server:
+        for seed in seeds:
+            history = History(server, Path(folder, str(seed)), seed)
+            try:
+                history.run()
+            except AssertionError as exc:
+                counts["FAILED histories"] += 1
+                print(f"seed {seed}: {exc}", flush=True)
+            counts += history.counts
+    return counts
+
+
+def main(first: int, count: int) -> int:
+    """Run histories on several servers at once."""
+    seeds, size = range(first, first + count), max(1, min(PER_SERVER, math.ceil(count / SERVERS)))
+    with ProcessPoolExecutor(SERVERS) as pool:
+        counts = sum(pool.map(run_on_one_server, (seeds[at : at + size] for at in range(0, count, size))), Counter())
     print(f"{count} histories; ships: {dict(counts)}")
     return int("FAILED histories" in counts)
 
