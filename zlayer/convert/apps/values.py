@@ -31,6 +31,7 @@ _PLATFORM = {"RENDER": "true", "DYNO": "web.1"}  # apps test these to choose the
 _FIXED_KEY = r"""(?:SECRET_KEY["'\]]* *=|secret_key *=|\bsecret:) *b?["'][^"'\n]+["']"""
 # A laptop's .env of Laravel has dozens of these, which describe the laptop
 _OF_LARAVEL = re.compile(r"(DB|REDIS|MEMCACHED|LOG|VITE)_\w+|\w+_(DRIVER|CONNECTION|STORE|MAILER)")
+_ADMIN_KEY = re.compile(r"\w*(SERVICE_ROLE|SUPABASE_(SERVICE|SECRET)|FIREBASE_(ADMIN|PRIVATE|SERVICE))\w*")
 _OF_THE_SERVER = ("$S:", "$R:", "${URL:db", "${URL:redis")  # such values must not get into a build
 
 
@@ -124,9 +125,13 @@ def _ask_for_values(runtime: Runtime, env: Mapping[str, str], local: Mapping[str
         name for name, value in local.items() if _is_usable(runtime, name, value) and env.get(name, "")[:3] != "$S:"
     ]
     usable = [name for name in usable if name not in values.fixed]
-    remote = [name for name in usable if is_remote_database(name, local[name]) and is_server]
+    addresses = [name for name in usable if is_remote_database(name, local[name]) and is_server]
+    remote = [name for name in addresses if not _is_called_by_browsers(runtime, name, local[name])]
     # A host without a dot is a container on the laptop
     asked = [name for name in remote if re.search(r"[.\[]", local[name].rpartition("@")[2])]
+    if remote != addresses:  # the app gets such an address without this question, so its admin key needs the answer
+        admin_keys = [name for name in usable if _ADMIN_KEY.fullmatch(name)]
+        remote, asked = [*remote, *admin_keys], [*asked, *admin_keys]
     taken = asked if asked and values.may_connect(asked) else []
     refused = [] if taken else asked
     replaced = sorted({find(r"^\$\{URL:(db|redis)", env.get(name, "")) for name in taken} - {""})
@@ -135,6 +140,12 @@ def _ask_for_values(runtime: Runtime, env: Mapping[str, str], local: Mapping[str
         taken = [*taken, *(name for name in parts if name in usable and name not in taken)]
     others = [name for name in usable if name not in {*remote, *taken} and name not in env]
     return _Consent([*taken, *(others if others and values.may_copy(others) else ())], replaced, refused)
+
+
+def _is_called_by_browsers(runtime: Runtime, name: str, value: str) -> bool:
+    """Return whether an address is that of a database's public API, as at Supabase and Firebase. It gives the app no
+    access beyond that of its visitors, and the pages stay blank without it."""
+    return is_public(runtime, name) and value.startswith("https://") and "@" not in value
 
 
 def _is_usable(runtime: Runtime, name: str, value: str) -> bool:

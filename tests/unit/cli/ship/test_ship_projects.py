@@ -260,6 +260,23 @@ def test_pages_that_would_stay_blank_without_a_variable_stop_until_it_has_a_valu
     assert "VITE_KEY: abc" in everything(read(shop, {".env.production": "VITE_KEY=abc"}, yes=True))
 
 
+def test_yes_gives_the_pages_of_a_server_their_supabase_but_no_access_beyond_that_of_visitors(shop: Path) -> None:
+    values = {
+        "VITE_SUPABASE_URL": "https://shop.supabase.invalid",
+        "VITE_SUPABASE_ANON_KEY": "for-visitors",
+        "SUPABASE_SERVICE_ROLE_KEY": "sb_secret_all-rows",
+        "VITE_DATABASE_URL": "postgres://shop:password@db.provider.invalid/shop",
+    }
+    files = EXPRESS_API | {
+        "package.json": package("express=5", "vite", scripts={"build": "vite build", "start": "node server.js"}),
+        ".env.production": "".join(f"{name}={value}\n" for name, value in values.items()),
+    }
+    source = read(shop, files, yes=True)
+    assert [*source.parse().services["web"].image.build.args] == ["VITE_SUPABASE_URL", "VITE_SUPABASE_ANON_KEY"]
+    assert source.secrets == {}
+    assert "existing database in VITE_DATABASE_URL, SUPABASE_SERVICE_ROLE_KEY" in everything(source)
+
+
 def test_a_test_script_beside_finished_pages_may_call_localhost(shop: Path) -> None:
     assert "localhost" not in everything(read(shop, {"index.html": "", "test-pages.mjs": "go('http://localhost:80')"}))
 
