@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -298,6 +299,28 @@ def test_an_old_lock_file_gets_the_node_js_of_its_year(shop: Path, monkeypatch: 
     monkeypatch.setattr("zlayer.cli.ship.apps.folder.AppFolder._find_year", lambda *_: 2023)
     commit_all(write_app(shop, EXPRESS_API | {"package-lock.json": "{}"}))
     assert "Node.js 18 (package-lock.json is from 2023)" in everything(read(shop, {}))
+
+
+@pytest.mark.parametrize(
+    ("requirements", "limit"),
+    [
+        ("passlib[bcrypt]==1.7.4", "bcrypt<5"),
+        ("passlib\nbcrypt>=4.0", "bcrypt<5"),
+        ("passlib\nbcrypt==4.0.1", ""),
+        ("passlib\nbcrypt>=5.0.0", ""),
+        ("passlib[argon2]", ""),
+        ("bcrypt", ""),
+        ("SQLAlchemy>=2.0.36\npsycopg2-binary", "sqlalchemy<2.1"),
+        ("Flask-SQLAlchemy==3.1.1\npsycopg2", "sqlalchemy<2.1"),
+        ("sqlalchemy[asyncio] ~= 1.4\npsycopg2", ""),
+        ("sqlalchemy>=2.1\npsycopg2", ""),
+        ("sqlalchemy\npsycopg2\npsycopg", ""),
+        ("sqlalchemy", ""),
+    ],
+)
+def test_an_unpinned_package_gets_no_release_that_breaks_another(shop: Path, requirements: str, limit: str) -> None:
+    text = everything(read(shop, API | {"requirements.txt": f"fastapi\n{requirements}\n"}))
+    assert re.findall(r"(?:bcrypt|sqlalchemy)<[\d.]+", text) == ([limit] if limit else [])
 
 
 def test_a_deleted_dockerfile_of_one_app_is_written_again(shop: Path) -> None:

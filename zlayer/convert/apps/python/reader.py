@@ -19,6 +19,7 @@ from zlayer.convert.apps.findings import (
     without_web,
 )
 from zlayer.convert.apps.project import Project, check_plain, find
+from zlayer.convert.apps.python.breaking_releases import list_limits
 from zlayer.convert.apps.python.django import Django, read_django
 from zlayer.convert.apps.python.packages import (
     Pyproject,
@@ -114,7 +115,8 @@ def _write_recipe(
     inner = f"{server.root}/pyproject.toml"
     if files and requirements.lock == "requirements.txt" and project.decode(inner, Pyproject).project.dependencies:
         files, install = [*files, inner], f"uv pip install -r {inner} && {install}"  # the pins come last, and win
-    if extra := _list_undeclared(requirements, commands, version, is_django=django is not None):
+    undeclared = _list_undeclared(requirements, commands, version, is_django=django is not None)
+    if extra := [*undeclared, *list_limits(requirements)]:
         install += f" && uv pip install {shlex.join(extra)}"
     copies = [f"{COPY} {' '.join(name for name in files if '/' not in name) or '.'} ./"]
     copies += [f"{COPY} {name} {name}" for name in files if "/" in name]
