@@ -1,8 +1,10 @@
 """The steps from the files of an app to all findings about it."""
 
 import importlib
+import posixpath
 import re
 from collections.abc import Iterator
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -20,6 +22,8 @@ from zlayer.convert.apps.variables import list_variables
 from zlayer.errors import InvalidError
 
 _EXAMPLES = r"^(\.?env[\w.]*[._-](example|sample|template|dist)|\.?(example|sample)\.env)$"
+# Without files such as .env, whose values the app gets, and pages, which the front end's service has
+_PATH_UPWARDS = r"""["'`]((?:\.\./)+\w[\w./-]*)(?<!\.html)["'`]"""
 
 
 def detect_app(project: Project, marker: str, values: Values) -> App:
@@ -50,6 +54,7 @@ def complete_app(project: Project, marker: str, runtime: Runtime, values: Values
     storage = replace(data.storage, databases=kept)
     runtime = _with_push(project, runtime, storage)
     warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, storage), *variables.warnings)
+    warnings += tuple(islice(_warn_of_outside_files(project), 1))
     return App(runtime=runtime, storage=storage, variables=variables, warnings=warnings)
 
 
@@ -112,3 +117,19 @@ def _warn_of_filled_volumes(project: Project, storage: Storage) -> Iterator[str]
     for path in storage.volumes:
         if has_files(project, path, CONTENT_FILE):
             yield f"the volume for {path} starts with your files there; later ships do not update them"
+
+
+def _warn_of_outside_files(project: Project) -> Iterator[str]:
+    """The image of an app in a folder has only that folder. Code often continues without a file that it cannot read."""
+    folder = project.folder
+    if not folder or project.is_member:
+        return
+    for file, match in project.search(_PATH_UPWARDS):
+        for start in (posixpath.dirname(file), ""):  # a path is relative to its file, or to the working directory
+            path = posixpath.normpath(posixpath.join(folder, start, match[1]))
+            if path not in project.root.names:
+                continue
+            if not path.startswith(f"{folder}/"):
+                what = f"{folder}/{file} names {path}, which is outside of {folder}/, and so not in the image"
+                yield f"{what}. Try: move it into that folder"
+            break

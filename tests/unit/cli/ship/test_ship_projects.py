@@ -323,6 +323,14 @@ def test_an_unpinned_package_gets_no_release_that_breaks_another(shop: Path, req
     assert re.findall(r"(?:bcrypt|sqlalchemy)<[\d.]+", text) == ([limit] if limit else [])
 
 
+def test_an_app_that_reads_a_file_outside_of_its_folder_gets_a_warning(shop: Path) -> None:
+    paths = '["../.env", "../ml/missing.csv", "../frontend/index.html", "../ml/prices.csv"]'
+    files = TWO | {"backend/core/prices.py": f"PATHS = {paths}", ".env": ""}
+    assert "outside of backend/" not in everything(read(shop, files))
+    warning = "backend/core/prices.py names ml/prices.csv, which is outside of backend/"
+    assert warning in everything(read(shop, {"ml/prices.csv": ""}))
+
+
 def test_a_deleted_dockerfile_of_one_app_is_written_again(shop: Path) -> None:
     written = dict(read(shop, TWO).files)
     deleted = {path: written.pop(path) for path in [shop / "frontend/zlayer.Dockerfile"]}
