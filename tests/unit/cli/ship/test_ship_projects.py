@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -260,6 +261,23 @@ def test_pages_that_would_stay_blank_without_a_variable_stop_until_it_has_a_valu
     assert "VITE_KEY: abc" in everything(read(shop, {".env.production": "VITE_KEY=abc"}, yes=True))
 
 
+def test_yes_gives_the_pages_of_a_server_their_supabase_but_no_access_beyond_that_of_visitors(shop: Path) -> None:
+    values = {
+        "VITE_SUPABASE_URL": "https://shop.supabase.invalid",
+        "VITE_SUPABASE_ANON_KEY": "for-visitors",
+        "SUPABASE_SERVICE_ROLE_KEY": "sb_secret_all-rows",
+        "VITE_DATABASE_URL": "postgres://shop:password@db.provider.invalid/shop",
+    }
+    files = EXPRESS_API | {
+        "package.json": package("express=5", "vite", scripts={"build": "vite build", "start": "node server.js"}),
+        ".env.production": "".join(f"{name}={value}\n" for name, value in values.items()),
+    }
+    source = read(shop, files, yes=True)
+    assert [*source.parse().services["web"].image.build.args] == ["VITE_SUPABASE_URL", "VITE_SUPABASE_ANON_KEY"]
+    assert source.secrets == {}
+    assert "existing database in VITE_DATABASE_URL, SUPABASE_SERVICE_ROLE_KEY" in everything(source)
+
+
 def test_a_test_script_beside_finished_pages_may_call_localhost(shop: Path) -> None:
     assert "localhost" not in everything(read(shop, {"index.html": "", "test-pages.mjs": "go('http://localhost:80')"}))
 
@@ -281,6 +299,36 @@ def test_an_old_lock_file_gets_the_node_js_of_its_year(shop: Path, monkeypatch: 
     monkeypatch.setattr("zlayer.cli.ship.apps.folder.AppFolder._find_year", lambda *_: 2023)
     commit_all(write_app(shop, EXPRESS_API | {"package-lock.json": "{}"}))
     assert "Node.js 18 (package-lock.json is from 2023)" in everything(read(shop, {}))
+
+
+@pytest.mark.parametrize(
+    ("requirements", "limit"),
+    [
+        ("passlib[bcrypt]==1.7.4", "bcrypt<5"),
+        ("passlib\nbcrypt>=4.0", "bcrypt<5"),
+        ("passlib\nbcrypt==4.0.1", ""),
+        ("passlib\nbcrypt>=5.0.0", ""),
+        ("passlib[argon2]", ""),
+        ("bcrypt", ""),
+        ("SQLAlchemy>=2.0.36\npsycopg2-binary", "sqlalchemy<2.1"),
+        ("Flask-SQLAlchemy==3.1.1\npsycopg2", "sqlalchemy<2.1"),
+        ("sqlalchemy[asyncio] ~= 1.4\npsycopg2", ""),
+        ("sqlalchemy>=2.1\npsycopg2", ""),
+        ("sqlalchemy\npsycopg2\npsycopg", ""),
+        ("sqlalchemy", ""),
+    ],
+)
+def test_an_unpinned_package_gets_no_release_that_breaks_another(shop: Path, requirements: str, limit: str) -> None:
+    text = everything(read(shop, API | {"requirements.txt": f"fastapi\n{requirements}\n"}))
+    assert re.findall(r"(?:bcrypt|sqlalchemy)<[\d.]+", text) == ([limit] if limit else [])
+
+
+def test_an_app_that_reads_a_file_outside_of_its_folder_gets_a_warning(shop: Path) -> None:
+    paths = '["../.env", "../ml/missing.csv", "../frontend/index.html", "../ml/prices.csv"]'
+    files = TWO | {"backend/core/prices.py": f"PATHS = {paths}", ".env": ""}
+    assert "outside of backend/" not in everything(read(shop, files))
+    warning = "backend/core/prices.py names ml/prices.csv, which is outside of backend/"
+    assert warning in everything(read(shop, {"ml/prices.csv": ""}))
 
 
 def test_a_deleted_dockerfile_of_one_app_is_written_again(shop: Path) -> None:
