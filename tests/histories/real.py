@@ -21,7 +21,7 @@ from rig.data.postgres import BINARIES, write_postgres_image
 from rig.waiting import DEADLINE_S
 
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
-from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_lasting, is_other
+from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_lasting, is_other
 from histories.steps import Step, has_moments
 from zlayer.model.storage.moments_core import format_utc
 
@@ -29,6 +29,7 @@ STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"ev
 ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "volume rm", "node lost", "node rm")
 QUIET_S = 200.0
 WRITE_S = 1.0
+KEEP_S = 120.0  # of previews; a history waits for their expiry in real time
 # Faults that only the simulation has: all nodes here share one disk and one clock
 SIMULATED_ONLY = ("fill disk", "nearly fill disk", "clock ahead")
 _ROW = re.compile(rb"row-(-?\d+)-end")
@@ -54,6 +55,7 @@ class RealWorld:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
         self.is_masked = True
+        self.keep_s = KEEP_S
         self._changes = itertools.count()
         self._server, self._folder = cluster.server, folder
         self._backup = {

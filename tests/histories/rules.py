@@ -24,7 +24,6 @@ from histories.steps import BRANCHES, Step
 WORKERS = ("node-2", "node-3", "node-4")
 # Production's rows are positive. The job that masks them makes them negative.
 PREVIEW_ROW = 0  # what a preview's users write, after they have deleted all other rows
-KEEP_S = 600.0  # of previews
 ACKNOWLEDGE_TRIES = 40  # then the database takes no writes
 MAX_COMMANDS = 7  # that an operator types until the service runs again
 
@@ -47,6 +46,7 @@ class World(Protocol):
     acknowledged: set[int]
     written_twice: list[str]  # moments at which two servers accepted writes
     is_masked: bool  # a job prepares the data of previews
+    keep_s: float  # the time after which a preview expires
 
     async def type(self, line: str) -> Answer:
         """Run `zlayer LINE`, and answer its questions with yes. `deploy KIND` deploys the file of that kind, and
@@ -230,7 +230,7 @@ class Run:
                 await self.world.write_previews()
             case "expire previews":
                 self.log.append("the previews expire")
-                await self.world.sleep(KEEP_S + 60.0)
+                await self.world.sleep(self.world.keep_s + 60.0)
 
     async def _cause(self, step: Step, node: str) -> None:
         match step.action:

@@ -11,7 +11,7 @@ import msgspec
 from histories.memory_store import MemoryStore, Records
 from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_lasting, is_other
 from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
-from histories.simulated_server import CONFIG, DATA, SERVER, Server, Style
+from histories.simulated_server import CONFIG, DATA, KEEP_S, SERVER, Server, Style
 from histories.steps import Step, has_moments
 from histories.virtual_time import VirtualClock, VirtualLoop
 from zlayer.base.aio import Wakeup
@@ -40,6 +40,7 @@ class SimulatedWorld:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
         self.is_masked = method != "files"
+        self.keep_s = KEEP_S
         self._style = Style(method, has_password=self.is_masked or has_edits, is_continuous=is_continuous)
         self._edits: list[str] = []
         self._rows = itertools.count(1)

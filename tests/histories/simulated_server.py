@@ -15,7 +15,7 @@ from histories.commands import RESTORE_ALL, find_request
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
 from histories.memory_store import MemoryStore, Records
 from histories.routes import call_route
-from histories.rules import KEEP_S, WORKERS, Answer
+from histories.rules import WORKERS, Answer
 from histories.simulated_nodes import Node
 from histories.terminal import Terminal
 from histories.virtual_time import VirtualClock
@@ -49,6 +49,7 @@ from zlayer.spec import parse
 from zlayer.store import Tables, WatchCache
 
 CONFIG = Config()
+KEEP_S = 600.0  # of previews
 SERVER = NodeId("node-1")
 DATA = ("shop", "data")
 KEY = new_key(0.0)
