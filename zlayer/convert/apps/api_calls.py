@@ -117,6 +117,13 @@ def warn_of_hosted_calls(project: Project, known: Mapping[str, str]) -> Iterator
         yield f"{file} may call {line[1]}, and not the new API. Try: read the address from a variable"
 
 
+def warn_of_redirects(api: Runtime, paths: Mapping[str, bool]) -> Iterator[str]:
+    """Yield a warning if the API cannot learn the path that the proxy removes."""
+    if paths.get(STRIPPED_PATH) and api.breaks_with_root_path:
+        what = f"this release of FastAPI leaves {STRIPPED_PATH} out of its redirects, such as from /orders to /orders/"
+        yield f"{what}, so those calls fail. Try: require fastapi>=0.109, and set UVICORN_ROOT_PATH={STRIPPED_PATH}"
+
+
 def _search_calls(project: Project, pattern: str, known: Mapping[str, str]) -> Iterator[tuple[str, re.Match[str]]]:
     """Yield the lines with a fixed address that is not just the default of a known variable, each with its file."""
     for file, line in project.search(pattern, _OF_BROWSERS):
@@ -156,6 +163,6 @@ def _describe_site(api: Project, runtime: Runtime, paths: Mapping[str, bool]) ->
     names = filter(_SITE_VARIABLE.fullmatch, sorted(list_variables(api, runtime.packages, runtime.wanted).names))
     # pydantic would expect JSON for a list
     env = {name: OWN_URL for name in names if not api.locate(rf"(?i)^ +{name} *: *(list|set)\b")}
-    if paths.get(STRIPPED_PATH) and "uvicorn" in runtime.commands:
+    if paths.get(STRIPPED_PATH) and "uvicorn" in runtime.commands and not runtime.breaks_with_root_path:
         env["UVICORN_ROOT_PATH"] = STRIPPED_PATH  # or its redirects would lead to the front end
     return env

@@ -90,6 +90,7 @@ class Runtime(msgspec.Struct, frozen=True, kw_only=True):
     is_front_end: bool = False  # a site, or a framework that renders pages
     is_bot: bool = False
     listens: bool = False  # its code opens a port
+    breaks_with_root_path: bool = False  # it finds none of its routes if uvicorn knows a path that the proxy removes
     commands: str = ""  # those of its processes and its build, with the scripts that they run
     push: Process | None = None  # creates the tables from a schema without migrations
     settings: str = ""  # the text of Django's settings module

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlayer.convert.apps.api_calls import connect, warn_of_hosted_calls, warn_of_local_calls
+from zlayer.convert.apps.api_calls import connect, warn_of_hosted_calls, warn_of_local_calls, warn_of_redirects
 from zlayer.convert.apps.detect import complete_app, read_examples
 from zlayer.convert.apps.findings import WEB, App, list_services
 from zlayer.convert.apps.layout import Layout, Part
@@ -60,6 +60,8 @@ def plan_apps(layout: Layout, read_values: Callable[[str], Values]) -> Plan:
             known = {**app.variables.env, **app.variables.args}
             hosted = warn_of_hosted_calls(part.project, known) if api is not None else ()
             app = replace(app, warnings=(*app.warnings, *warn_of_local_calls(part.project, known), *hosted))
+        if part is api:
+            app = replace(app, warnings=(*app.warnings, *warn_of_redirects(part.runtime, paths.get(part.folder, {}))))
         apps.append(PlannedApp(part.project, app, services, paths.get(part.folder, {})))
     return Plan(apps, _merge_databases(apps), _merge_secrets(apps), layout.left_out)
 

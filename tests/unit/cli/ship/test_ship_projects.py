@@ -323,6 +323,25 @@ def test_an_unpinned_package_gets_no_release_that_breaks_another(shop: Path, req
     assert re.findall(r"(?:bcrypt|sqlalchemy)<[\d.]+", text) == ([limit] if limit else [])
 
 
+@pytest.mark.parametrize(
+    ("requirements", "has_root_path"),
+    [
+        ("fastapi==0.104.1\nuvicorn[standard]==0.31.1", False),
+        ("fastapi==0.104.1", False),
+        ("fastapi\nstarlette==0.27.0\nuvicorn", False),
+        ("fastapi==0.104.1\nuvicorn==0.24.0", True),
+        ("fastapi==0.109\nuvicorn", True),
+    ],
+)
+def test_uvicorn_gets_no_root_path_that_would_hide_all_routes(
+    shop: Path, requirements: str, has_root_path: bool
+) -> None:
+    files = calling("fetch(`${import.meta.env.VITE_API_URL}/trucks`)") | {"backend/requirements.txt": requirements}
+    source = read(shop, files)
+    assert ("UVICORN_ROOT_PATH" in source.parse().services["api"].env) == has_root_path
+    assert ("out of its redirects" in everything(source)) != has_root_path
+
+
 def test_an_app_that_reads_a_file_outside_of_its_folder_gets_a_warning(shop: Path) -> None:
     paths = '["../.env", "../ml/missing.csv", "../frontend/index.html", "../ml/prices.csv"]'
     files = TWO | {"backend/core/prices.py": f"PATHS = {paths}", ".env": ""}

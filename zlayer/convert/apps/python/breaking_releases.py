@@ -1,10 +1,11 @@
-"""Keeps out new releases that break an app whose requirements were written before them, and do not pin them."""
+"""Knows the new releases that break an app whose requirements were written before them."""
 
 import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from zlayer.convert.apps.python.packages import Requirements
+from zlayer.convert.apps.project import Project
+from zlayer.convert.apps.python.packages import Requirements, find_pin
 
 
 class _Break(NamedTuple):
@@ -38,6 +39,16 @@ def list_limits(requirements: Requirements) -> Iterator[str]:
         is_affected = all(group & packages for group in row.needs) and row.unless not in packages
         if is_affected and not any(_decides_release(line, row) for line in requirements.lines):
             yield f"{row.package}<{'.'.join(map(str, row.release))}"
+
+
+def breaks_with_root_path(project: Project, requirements: Requirements) -> bool:
+    """Since 0.26, uvicorn puts its root path before each request's path. Starlette removes it only since 0.35, which
+    FastAPI has since 0.109."""
+    fastapi, starlette, uvicorn = (
+        find_pin(project, requirements, name) for name in ("fastapi", "starlette", "uvicorn")
+    )
+    is_old_framework = () < fastapi < (0, 109) or () < starlette < (0, 35)
+    return is_old_framework and not () < uvicorn < (0, 26)
 
 
 def _decides_release(line: str, row: _Break) -> bool:

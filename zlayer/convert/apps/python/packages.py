@@ -2,7 +2,7 @@
 
 import posixpath
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -100,6 +100,11 @@ def list_indirect(project: Project, requirements: Requirements) -> set[str]:
     return _list_names(_read_locked(project, requirements.lock))
 
 
+def find_pin(project: Project, requirements: Requirements, package: str) -> tuple[int, ...]:
+    """Return the release of a package that the lock file or a requirement fixes, or nothing."""
+    return dict(_list_pins([*requirements.lines, *_read_locked(project, requirements.lock)])).get(package, ())
+
+
 def name_images(version: str) -> tuple[str, str]:
     """Return the official images of a version: the one for the app, and the one with compilers."""
     release = "bookworm" if version == "3.8" else "trixie"
@@ -129,13 +134,17 @@ def find_version(project: Project, requirements: Requirements, env: Mapping[str,
 
 def _find_without_wheel(pins: Iterable[str], version: str) -> str:
     """Return a package whose pinned release is too old for a version of Python, or nothing."""
-    for line in pins:
-        if match := re.match(r"\s*([\w.-]+)(?:\[.*?\])? *== *(\d{1,4}(?:\.\d{1,4})*)", line):
-            name, release = match[1].lower().replace("_", "-"), (*map(int, match[2].split(".")), 0, 0)
-            firsts = _FIRST_WHEELS.get(name, {}).items()
-            if any(release < first for python, first in firsts if int(python[2:]) <= int(version[2:])):
-                return name
+    for name, release in _list_pins(pins):
+        firsts = _FIRST_WHEELS.get(name, {}).items()
+        if any(release < first for python, first in firsts if int(python[2:]) <= int(version[2:])):
+            return name
     return ""
+
+
+def _list_pins(lines: Iterable[str]) -> Iterator[tuple[str, tuple[int, ...]]]:
+    for line in lines:
+        if match := re.match(r"\s*([\w.-]+)(?:\[.*?\])? *== *(\d{1,4}(?:\.\d{1,4})*)", line):
+            yield match[1].lower().replace("_", "-"), (*map(int, match[2].split(".")), 0, 0)
 
 
 def _list_names(lines: Iterable[str]) -> set[str]:

@@ -19,7 +19,7 @@ from zlayer.convert.apps.findings import (
     without_web,
 )
 from zlayer.convert.apps.project import Project, check_plain, find
-from zlayer.convert.apps.python.breaking_releases import list_limits
+from zlayer.convert.apps.python.breaking_releases import breaks_with_root_path, list_limits
 from zlayer.convert.apps.python.django import Django, read_django
 from zlayer.convert.apps.python.packages import (
     Pyproject,
@@ -74,6 +74,7 @@ def read(project: Project, declared: Declared) -> Runtime:
         storage=declared.storage if django is None else django.storage,
         has_web_framework=bool(server.title),
         is_bot=bool(bot),
+        breaks_with_root_path=breaks_with_root_path(project, requirements),
         commands=project.with_scripts("\n".join(process.command for process in server.processes.values())),
         settings="" if django is None else django.settings,
         warnings=(
