@@ -34,6 +34,12 @@ from rig.instance import ROOT
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1500)]
 
 DOTENV = f"STRIPE_KEY={CANARY}\nDEBUG=1\nDATABASE_URL=postgres://shop:old@production.example.net/shop\n"
+# As django-cloudinary-storage does if the static files are not at Cloudinary
+COLLECTS_NOTHING = """\
+from django.contrib.staticfiles.management.commands import collectstatic
+class Command(collectstatic.Command):
+    def copy_file(self, *paths): pass
+"""
 
 
 @pytest.fixture(scope="module")
@@ -89,11 +95,14 @@ def test_django_keeps_sqlite_and_uploads_when_it_gets_a_domain(server: AppServer
     assert "Server Error (500)" in server.curl(f"{url}/bug", "--no-fail")
 
     edit(folder / "gallery/urls.py", VERSION, "version-two")
+    write_app(folder, {"cloud/management/commands/collectstatic.py": COLLECTS_NOTHING})
+    edit(folder / "gallery/settings.py", "INSTALLED_APPS = [", 'INSTALLED_APPS = ["cloud", ')
     edit(folder / "zlayer.yaml", "protocol: http,", "protocol: https,")
     edit(folder / "zlayer.yaml", ADDRESS, "gallery.example.com")
     server.type(folder, "ship")
-    pages = [server.curl(f"https://gallery.example.com/{path}") for path in ("", "pictures", "media/cat.txt")]
-    assert pages == ["version-two", "cat.txt", "meow"]
+    paths = ("", "pictures", "media/cat.txt", "static/site.css")
+    pages = [server.curl(f"https://gallery.example.com/{path}") for path in paths]
+    assert pages == ["version-two", "cat.txt", "meow", "body {}"]
     assert_no_private_file(server)
     server.type(folder, "down", "gallery")
 

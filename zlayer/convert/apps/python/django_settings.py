@@ -32,6 +32,9 @@ STATIC_ROOT = "/home/app/static"
 STATIC_URL = _own("STATIC_URL") or "/static/"
 if not any("whitenoise" in name for name in MIDDLEWARE):
     MIDDLEWARE = [*MIDDLEWARE[:1], "whitenoise.middleware.WhiteNoiseMiddleware", *MIDDLEWARE[1:]]
+# Packages such as cloudinary_storage replace collectstatic by a command that may copy nothing
+if "django.contrib.staticfiles" in INSTALLED_APPS and not os.path.isdir(STATIC_ROOT):
+    WHITENOISE_USE_FINDERS = True
 
 # Without DEBUG, Django prints no traceback
 LOGGING = _own("LOGGING") or {{
