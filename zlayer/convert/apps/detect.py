@@ -3,6 +3,7 @@
 import importlib
 import posixpath
 import re
+import shlex
 from collections.abc import Iterator
 from itertools import islice
 
@@ -24,6 +25,7 @@ from zlayer.errors import InvalidError
 _EXAMPLES = r"^(\.?env[\w.]*[._-](example|sample|template|dist)|\.?(example|sample)\.env)$"
 # Without files such as .env, whose values the app gets, and pages, which the front end's service has
 _PATH_UPWARDS = r"""["'`]((?:\.\./)+\w[\w./-]*)(?<!\.html)["'`]"""
+_CREATES_TABLES = r"""(?i)create table|\.sql["'`]|\.sync\(|create_all\b|synchronize: *true|AutoMigrate"""
 
 
 def detect_app(project: Project, marker: str, values: Values) -> App:
@@ -55,6 +57,7 @@ def complete_app(project: Project, marker: str, runtime: Runtime, values: Values
     runtime = _with_push(project, runtime, storage)
     warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, storage), *variables.warnings)
     warnings += tuple(islice(_warn_of_outside_files(project), 1))
+    warnings += tuple(islice(_warn_of_unused_schema(project, runtime, storage, values.deployment), 1))
     return App(runtime=runtime, storage=storage, variables=variables, warnings=warnings)
 
 
@@ -117,6 +120,17 @@ def _warn_of_filled_volumes(project: Project, storage: Storage) -> Iterator[str]
     for path in storage.volumes:
         if has_files(project, path, CONTENT_FILE):
             yield f"the volume for {path} starts with your files there; later ships do not update them"
+
+
+def _warn_of_unused_schema(project: Project, runtime: Runtime, storage: Storage, deployment: str) -> Iterator[str]:
+    """Without migrations, a README often says to run an SQL file by hand. The file may also drop tables, or create
+    accounts with known passwords, so the user decides."""
+    if "db" not in storage.databases or RELEASE in runtime.processes or project.locate(_CREATES_TABLES):
+        return
+    for file in project.root.match(r"\.sql$"):
+        if re.search(r"(?i)create table", project.root.read_start(file)):
+            command = f"zlayer db load {deployment}/db {shlex.quote(file)}"
+            yield f"a new database has no tables, and nothing runs {file}. Try, after the first ship: {command}"
 
 
 def _warn_of_outside_files(project: Project) -> Iterator[str]:

@@ -342,6 +342,26 @@ def test_uvicorn_gets_no_root_path_that_would_hide_all_routes(
     assert ("out of its redirects" in everything(source)) != has_root_path
 
 
+@pytest.mark.parametrize(
+    ("more", "is_warned"),
+    [
+        ({}, True),
+        ({"backend/setup.js": 'db.query(read("../database/schema.sql"))'}, False),
+        ({"backend/setup.js": "sequelize.sync()"}, False),
+        ({"backend/Procfile": "release: node migrate.js"}, False),
+        ({"database/schema.sql": "select 1;"}, False),
+    ],
+)
+def test_an_sql_file_with_the_tables_is_named_if_nothing_runs_it(shop: Path, more: dict, is_warned: bool) -> None:
+    api = EXPRESS_API | {
+        "package.json": package("express=5", "mysql2", scripts={"start": "node server.js"}),
+        "db.js": "mysql.createPool({host: process.env.DB_HOST})",
+    }
+    files = calling('fetch("/api/trucks")') | {"database/schema.sql": "CREATE TABLE trucks (id int);"}
+    files = {name: text for name, text in files.items() if not name.startswith("backend/")} | under("backend", api)
+    assert ("zlayer db load shop/db database/schema.sql" in everything(read(shop, files | more))) == is_warned
+
+
 def test_an_app_that_reads_a_file_outside_of_its_folder_gets_a_warning(shop: Path) -> None:
     paths = '["../.env", "../ml/missing.csv", "../frontend/index.html", "../ml/prices.csv"]'
     files = TWO | {"backend/core/prices.py": f"PATHS = {paths}", ".env": ""}
