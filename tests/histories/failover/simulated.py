@@ -263,6 +263,7 @@ class SimulatedWorld(World):
                 folder.fill_from(primary.folder)
                 folder.build, folder.is_standby, original.slot, own = build, True, build, machine.database(folder)
                 own.log, own.setting, own.least = list(original.log), original.setting, original.limit
+                own.replayed = 0  # the folder may have had the copy of an earlier log
         return folder.build == build
 
     def _find_home(self) -> str:
