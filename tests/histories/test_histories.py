@@ -31,6 +31,10 @@ KEPT = {
         Step("return without folder", "home", 1.0),
         Step("restore", "", 150.0),
     ),
+    "a new standby on the node that still has the earlier one": (
+        *(STREAMING._replace(wait_s=45.0), BACKUP, Step("cut", "standby", 45.0), RESTORE._replace(wait_s=45.0)),
+        Step("power off", "home", 150.0),
+    ),
     "a takeover after an undo": (STREAMING, BACKUP, RESTORE, UNDO, POWER_OFF, Step("node lost", "home")),
     "a move during a restore": (
         Step("deploy", "plain"),

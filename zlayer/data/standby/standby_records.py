@@ -111,8 +111,20 @@ class StandbyRecords:
         placed = (copy.allocation.node if copy is not None else None) or self._record.node
         if own is not None and self._name_of(placed) in {*others} & {*own.placement.nodes}:
             return own.placement.nodes  # another list would restart the standby
-        preferred = sorted(node.name for node in self._list_free_nodes(home) if has_fence(node))
-        return tuple(preferred if preferred and self._wants_synchronous else others)
+        occupied = self._list_occupied_nodes()
+        if not (allowed := [name for name in others if name not in occupied]):
+            why = f"{others[0]} has not put the data of an earlier standby aside yet"
+            raise ConflictError("there is no node for the standby", why=why, fix=f"zlayer node describe {others[0]}")
+        free = (node.name for node in self._list_free_nodes(home) if has_fence(node))
+        preferred = sorted(name for name in free if name in allowed)
+        return tuple(preferred if preferred and self._wants_synchronous else allowed)
+
+    def _list_occupied_nodes(self) -> set[str]:
+        """Return the names of the nodes on which a former copy is still in the folder that a new standby would fill."""
+        formers = (stored.value for stored in self._cache.snapshot(self._tables.volume_formers).values())
+        return {
+            self._name_of(one.node) for one in formers if one.pending and one.standby and one.volume == self._volume
+        }
 
     def _list_free_nodes(self, home: NodeId) -> list[NodeRecord]:
         """Return the nodes that would accept a new standby now."""
