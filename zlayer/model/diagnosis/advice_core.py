@@ -209,7 +209,10 @@ KINDS: Mapping[str, Kind] = {
     "deploy-run-held": Kind(PROGRESS, "waits", may_follow=True),
     "deploy-run-open": Kind(PROGRESS, "waits", may_follow=True),
     "deploy-run-failed": Kind(
-        PROGRESS, "wrong", "zlayer logs {p.service}; fix the cause, then: zlayer job run {p.service}", may_follow=True
+        PROGRESS,
+        "wrong",
+        "zlayer logs {p.service}; fix the cause, then: zlayer job run {p.service}; for corrected code: {p.deploy}",
+        may_follow=True,
     ),
     "deploy-run-repeated": Kind(PROGRESS, "waits", may_follow=True),
     # What only the reports of all nodes show (zlayer/control/problems)

@@ -226,7 +226,7 @@ CASES: dict[str, tuple[Shop, str]] = {
     "run-undid-deploy": (undone_by_run(), "zlayer job logs shop/web/4; correct the mistake, then: zlayer ship"),
     "deploy-run-held": (migration("waiting").change(held_runs={"web": {4}}), ""),
     "deploy-run-open": (migration("running"), ""),
-    "deploy-run-failed": (migration("cancelled", outcome="failed"), "zlayer job run shop/web"),
+    "deploy-run-failed": (migration("cancelled", outcome="failed"), "job run shop/web; for corrected code: zlayer"),
     "deploy-run-repeated": (migration("cancelled", replace(run("running"), run=5), outcome="failed"), ""),
     "requests-fail": (Shop(WEB).report(failing=(failing("web"),)), "zlayer logs shop/web"),
     "too-many-requests": (Shop(WEB).report(traffic=RUSH), "zlayer scale shop/web 2"),
