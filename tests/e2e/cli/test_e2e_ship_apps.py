@@ -205,6 +205,17 @@ def test_a_preview_of_a_front_end_calls_the_preview_of_its_api(server: AppServer
 
 
 @pytest.mark.long
+def test_the_redirects_and_static_files_of_django_stay_below_its_path(server: AppServer, tmp_path: Path) -> None:
+    site = SITE | {"src/main.js": "fetch(`${import.meta.env.VITE_API_URL}/pictures`)"}
+    view = "lambda request: HttpResponse(settings.STATIC_URL)"
+    urls = f'{DJANGO["gallery/urls.py"]}\nurlpatterns += [path("styles/", {view})]\n'
+    folder = write_app(tmp_path / "garage", site | under("backend", DJANGO | {"gallery/urls.py": urls}))
+    server.type(folder, "ship", "--host", "garage.example.com")
+    static_url = server.curl("https://garage.example.com/backend/styles", "--location")
+    assert server.curl(f"https://garage.example.com{static_url}site.css") == "body {}"
+
+
+@pytest.mark.long
 def test_a_package_without_a_wheel_is_compiled_and_the_image_has_no_compiler(server: AppServer, tmp_path: Path) -> None:
     server.add_images("python:3.13-slim", has_compilers=True)
     files = {"requirements.txt": "fastapi\npsycopg2\n", "main.py": f"import psycopg2\n{API['main.py']}"}

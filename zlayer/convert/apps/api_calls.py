@@ -16,6 +16,7 @@ from zlayer.errors import InvalidError
 
 STRIPPED_PATH = "/backend"  # for an API whose own paths have no common start
 MAX_PATHS = 10
+MAX_NAMED = 8  # files in a warning
 _API_VARIABLE = re.compile(
     r"((VITE|REACT_APP|VUE_APP|NG_APP|GATSBY|(NEXT_|NUXT_)?PUBLIC)_(APP_)?(?P<base>BASE_URL)?)?"
     r"(?(base)|(BASE_)?(API|BACKEND|SERVER)(_API)?(_?BASE)?(_?(URL|URI|ENDPOINT|HOST|ORIGIN))?)"
@@ -107,8 +108,10 @@ def connect(
 
 def warn_of_local_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning if the pages call localhost. `known`: the variables that have a value."""
-    for file, _ in islice(_search_calls(project, _LOCAL_URL, known), 1):
-        yield f"{file} may call localhost, which is each visitor's own machine. Try: read the address from a variable"
+    if files := [*dict.fromkeys(file for file, _ in _search_calls(project, _LOCAL_URL, known))]:
+        others = f" and {len(files) - MAX_NAMED} more files" if len(files) > MAX_NAMED else ""
+        what = f"{', '.join(files[:MAX_NAMED])}{others} may call localhost, which is each visitor's own machine"
+        yield f"{what}. Try: read the address from a variable"
 
 
 def warn_of_hosted_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
@@ -165,4 +168,6 @@ def _describe_site(api: Project, runtime: Runtime, paths: Mapping[str, bool]) ->
     env = {name: OWN_URL for name in names if not api.locate(rf"(?i)^ +{name} *: *(list|set)\b")}
     if paths.get(STRIPPED_PATH) and "uvicorn" in runtime.commands and not runtime.breaks_with_root_path:
         env["UVICORN_ROOT_PATH"] = STRIPPED_PATH  # or its redirects would lead to the front end
+    if paths.get(STRIPPED_PATH) and runtime.settings:
+        env["ZLAYER_PATH"] = STRIPPED_PATH  # Django's written settings read it
     return env

@@ -121,6 +121,12 @@ FINDINGS = [
     (calling('fetch("/api/trucks")\nfetch("https://shop.onrender.com/maps")'), "may call shop.onrender.com"),
     (WRITES_ADDRESS | site_with(prebuild="node scripts/set-env.js"), "API_URL: /backend"),
     (SITE, "src/main.js may call localhost"),
+    (SITE | {"src/login.js": 'fetch("http://localhost:5000/login")'}, "src/login.js, src/main.js may call localhost"),
+    (
+        under("frontend", SITE | {"src/main.js": "fetch(`${import.meta.env.VITE_API_URL}/pictures`)"})
+        | under("backend", DJANGO),
+        "ZLAYER_PATH: /backend",
+    ),
     ({"index.html": "", "app.js": "fetch('http://localhost:3000/a')"}, "app.js may call localhost"),
     ({"index.html": "", "vercel.json": "{}"}, "vercel.json has no effect"),
     (under("backend", API) | {"frontend/index.html": "<script>fetch('/api/trucks')</script>"}, "public    at /api of"),

@@ -30,6 +30,9 @@ for _name, _database in DATABASES.items():
 MEDIA_ROOT = "{media}"
 STATIC_ROOT = "/home/app/static"
 STATIC_URL = _own("STATIC_URL") or "/static/"
+if "ZLAYER_PATH" in os.environ:  # the proxy removes this path from each request, so links and redirects need it
+    FORCE_SCRIPT_NAME = os.environ["ZLAYER_PATH"]
+    STATIC_URL = STATIC_URL if "//" in STATIC_URL else f"{{FORCE_SCRIPT_NAME}}/{{STATIC_URL.lstrip('/')}}"
 if not any("whitenoise" in name for name in MIDDLEWARE):
     MIDDLEWARE = [*MIDDLEWARE[:1], "whitenoise.middleware.WhiteNoiseMiddleware", *MIDDLEWARE[1:]]
 # Packages such as cloudinary_storage replace collectstatic by a command that may copy nothing
