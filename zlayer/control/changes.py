@@ -16,7 +16,7 @@ from zlayer.config import Config
 from zlayer.errors import ConflictError, NotFoundError, PreconditionFailedError
 from zlayer.model.deployment import Service
 from zlayer.model.records import Decision, DeploymentRecord
-from zlayer.store import Compare, Found, Operation, Record, Records, Tables, WatchCache
+from zlayer.store import ADMISSION, Compare, Found, Operation, Record, Records, Tables, WatchCache
 
 T = TypeVar("T")
 
@@ -98,9 +98,18 @@ class ChangeWriter:
         for _ in range(MAX_TRIES):
             async with self._lock:
                 change = decide(self.read())
-                if await self.write(change):
+                has_writes = bool(change.writes or change.decisions)
+                if await (self.write(change) if has_writes else self._has_seen_all_deploys()):
                     return change.answer
         raise conflict_error(subject)
+
+    async def _has_seen_all_deploys(self) -> bool:
+        """Ask the store, and wait until the cache has its last deploy. Without this, a server that is cut off would
+        report "nothing to change" from its outdated records."""
+        known = self._cache.revision
+        last = await self._tables.admission.get(ADMISSION)
+        await self._cache.reached(last.mod_revision)
+        return last.mod_revision <= known
 
     async def write(self, change: Change[T]) -> bool:
         """Write a change and return when the cache shows it. False: a guard failed, and the cache shows the other

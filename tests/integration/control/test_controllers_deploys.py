@@ -405,6 +405,18 @@ async def test_a_service_that_returns_during_its_deletion_has_its_records(tmp_pa
             assert (await table.get("shop", "api")).value is not None
 
 
+async def test_a_server_that_has_missed_a_deploy_does_not_call_the_earlier_file_unchanged(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.kill_controllers()
+        await cluster.admission.admit(shop())
+        late = await late_cache(cluster)
+        await cluster.admission.admit(shop(env={"VERSION": "2"}))
+        admission = Admission(cluster.store, cluster.tables, late, cluster.clock, cluster.config)
+        async with catching_up(late):
+            admitted = await admission.admit(shop())
+        assert (admitted.is_changed, admitted.record.revision) == (True, 3)
+
+
 async def test_load_reports_do_not_trigger_steps_of_idle_deployments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
