@@ -32,8 +32,10 @@ from zlayer.config import NodeLimits
 
 QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
 APP, SINGLETON = "100001", "100002"  # arguments of `sleep`, by which their processes are found
+# gRPC makes a deadline from `time.time`, and its C library compares that with the kernel's clock
 _WALL_CLOCK = """
-import mmap, time
+import mmap, time, types, grpc.aio._utils
+grpc.aio._utils.time = types.SimpleNamespace(time=time.time)
 with open("{}", "rb") as file:
     ahead_s = memoryview(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)).cast("d")
 time.time = lambda real=time.time: real() + ahead_s[0]
