@@ -27,6 +27,7 @@ OTHER_VARIABLES = frozenset(
         "ZLAYER_ID_TOKEN",
         "ZLAYER_DEPLOYMENT",
         "ZLAYER_URL",  # in the containers of a Django app
+        "ZLAYER_PATH",  # there, too
         "ZLAYER_DEBUG",
         "ZLAYER_BY_AGENT",
         "ZLAYER_AUTO_CONFIRM",
