@@ -63,6 +63,7 @@ COMMANDS = {
     "node confirm --branch VALUE": Request("POST", "/api/v1/backup-branches/{value}/confirm"),
 }
 RESTORE_ALL = "restore --all"  # runs the command line's code, which sends several requests
+DEPLOY_AGAIN = "deploy FILE"  # only real nodes know the file of a failed revision, and name it in their advice
 
 # Advice that changes no service, or is typed on a machine that the operator cannot reach
 _READING = re.compile(
@@ -97,6 +98,8 @@ def list_advised(advice: str, service: str) -> list[str]:
         known = [found[0] for pattern in _PATTERNS if (found := pattern.match(rest))]
         if rest.startswith(RESTORE_ALL):
             lines.append(RESTORE_ALL)
+        elif rest.startswith("deploy /"):
+            lines.append(DEPLOY_AGAIN)
         elif known:
             lines.append(max(known, key=len))
         elif re.match(r"restore\b(?! --)", rest):  # a node's message does not know the service

@@ -18,7 +18,7 @@ import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple, Protocol
 
-from histories.commands import UnknownAdviceError, list_advised
+from histories.commands import DEPLOY_AGAIN, UnknownAdviceError, list_advised
 from histories.steps import BRANCHES, Step
 
 WORKERS = ("node-2", "node-3", "node-4")
@@ -425,7 +425,7 @@ class Run:
                 return
             advice = f"{refusals} {await self.world.read_advice()}"
             self.log.append(f"advice: {advice}")
-            lines = read_commands(advice, "shop/db")
+            lines = [f"deploy {self._kind}" if one == DEPLOY_AGAIN else one for one in read_commands(advice, "shop/db")]
             lines[:0] = ["deploy streaming"] if "deploy the service with `standby: {}`" in advice else []
             # An undo is the user's own action. Its warning says to deploy the newer image again.
             if "later version" in advice and "rollout undo shop: done" in self.log:
