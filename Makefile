@@ -127,14 +127,17 @@ test-apps: need-privileges ## real applications from their compose files, judged
 ifeq ($(FIRST),new)
 override FIRST := $(shell date +%s)
 endif
-.PHONY: test-histories
+.PHONY: test-histories histories-simulated histories-real
 test-histories: need-privileges setup-test ## random operations and faults on a database, and ships of a team; SIMULATED=5000 RECOVERIES=2000 SENDERS=500 REAL=50 FIRST=0 (or new) PAIRS=no change the run
+	@$(MAKE) --no-print-directory -k -j2 histories-simulated histories-real
+histories-simulated:
 	$(if $(filter no,$(PAIRS)),,PYTHONPATH=tests $(PYTHON) -m histories.recovery --jobs 2)
 	PYTHONPATH=tests $(PYTHON) -m histories.recovery --seeds $(or $(FIRST),0) $(or $(RECOVERIES),2000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(SIMULATED),5000) * 2 / 5)) --jobs 2
-	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
+histories-real: # these mostly wait, so they run beside the others
+	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8
 
 lint: setup-test ## formatters, linters, types, import layers, the links of the docs
