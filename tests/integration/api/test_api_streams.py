@@ -70,9 +70,9 @@ async def test_watch_ends_when_the_deployment_is_deleted(tmp_path: Path) -> None
         async with no_leak(api), api.stream(WATCH) as watch:
             await watch.line()
             await api.request("DELETE", "/api/v1/deployments/shop")
-            last = [json.loads(line) for line in await watch.lines()][-1]
-            assert last["deployment"]["status"] == "deleting"
+            await watch.lines()  # none, if the deletion ends before the watch wakes
             assert watch.is_whole
+            assert (await api.request("GET", "/api/v1/deployments/shop")).status == 404
 
 
 async def test_watch_repeats_the_state_while_nothing_changes(tmp_path: Path) -> None:
@@ -90,19 +90,20 @@ async def test_a_watcher_that_disconnects_ends_its_stream(tmp_path: Path) -> Non
 
 
 async def test_many_watchers_see_the_same_last_state(tmp_path: Path) -> None:
-    async with serving(tmp_path) as api:
-        await api.deployed(shop(replicas=1))
+    async with serving(tmp_path, controllers=False) as api:  # so the deletion does not end
+        await api.deploy(shop(replicas=1))
 
         async def follow() -> dict[str, Any]:
-            async with api.stream(WATCH) as watch:
-                found = [json.loads(line) for line in await watch.lines()]
-                assert watch.is_whole
-                return found[-1]
+            async with api.stream(WATCH) as watch, asyncio.timeout(30):
+                while (seen := json.loads(await watch.line()))["deployment"]["status"] != "deleting":
+                    pass
+                return seen
 
         watching = [asyncio.create_task(follow()) for _ in range(20)]
         await until(lambda: api.app.streams.count == 20, "not all watch")
         await api.request("DELETE", "/api/v1/deployments/shop")
-        assert {seen["deployment"]["status"] for seen in await asyncio.gather(*watching)} == {"deleting"}
+        first, *others = await asyncio.gather(*watching)
+        assert others == [first] * 19
 
 
 # -- logs --------------------------------------------------------------------------------------------------------------
