@@ -113,7 +113,8 @@ class _Reader:
             plains = [plain for plain in part.services if not self._is_of_other_app(plain, folder)]
             if folder and all(plain.get("type") in _KEY_VALUE for plain in plains):
                 continue
-            if part.databases and not any("staticPublishPath" in plain for plain in plains):
+            is_site = any("staticPublishPath" in plain for plain in plains)
+            if part.databases and (self._project.is_established or not is_site):
                 self._storage = self._storage.with_database("postgres", file)
                 self.name_unused(file, [f"the further database {other.name}" for other in part.databases[1:]])
             for group in part.env_var_groups:

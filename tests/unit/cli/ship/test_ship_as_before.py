@@ -1,6 +1,7 @@
 """A script that ships fresh checkouts of an app without a Dockerfile gets what it got from 0.5.0."""
 
 import json
+import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -126,3 +127,25 @@ def test_a_declared_release_or_worker_is_no_sign_of_the_newer_rules(
 
 def test_a_bot_that_the_newer_rules_have_made_a_worker_stays_one(ship: Ship) -> None:
     assert [*ship(BOT, "worker").parse().services] == ["worker"]
+
+
+def test_a_site_keeps_the_database_of_its_render_yaml(ship: Ship) -> None:
+    files = {
+        "package.json": package("vite", scripts={"build": "vite build"}),
+        "render.yaml": "services: [{type: web, name: a, staticPublishPath: dist}]\ndatabases: [{name: b}]\n",
+    }
+    assert [*ship(files).parse().services] == ["web"]
+    assert [*ship(files, "web", "db").parse().services] == ["web", "db"]
+
+
+@pytest.mark.parametrize(("made", "runs"), [("out/server.js", False), ("out/index.html", True)])
+def test_a_deployment_builds_its_server_again_only_if_the_build_has_not(
+    ship: Ship, tmp_path: Path, made: str, runs: bool
+) -> None:
+    scripts = {"build": "tsc && vite build", "build:server": "exit 1", "start": "node out/server"}
+    text = written(ship({"package.json": package("vite", scripts=scripts)}, "web"))
+    [step] = [line.strip(" &\\") for line in text.splitlines() if "build:server" in line]
+    folder = write_app(tmp_path / "built", {made: ""})
+    script = f"npm() {{ echo $*; }}; {step}"
+    done = subprocess.run(["sh", "-c", script], cwd=folder, capture_output=True, text=True, timeout=30, check=True)
+    assert done.stdout == ("run build:server\n" if runs else "")

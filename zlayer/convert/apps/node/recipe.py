@@ -137,13 +137,13 @@ def _write_build(project: Project, package: Package, manager: Manager, major: in
         if major > 16 and any(re.match(r"\D?[1-4]\.", versions.get(name, "")) for name in _WITH_WEBPACK):
             words.insert(0, "NODE_OPTIONS=--openssl-legacy-provider")
         steps.append(" ".join(words))
-        if script := _find_server_build(project, package):
-            steps.append(f"{manager.run} {script}")
+        if step := _find_server_build(project, package, manager.run):
+            steps.append(step)
         steps.append("rm -rf node_modules/.cache")
     lines = package.expand("\n".join(step for step in steps if not step.startswith("(cd ")))
-    if step := _MIGRATES.search(lines):
+    if migration := _MIGRATES.search(lines):
         raise InvalidError(
-            f"the build script in {FILE} migrates the database: {step[0]}",
+            f"the build script in {FILE} migrates the database: {migration[0]}",
             why="a build cannot reach the database",
             fix="move that step into a file called Procfile, as `release: COMMAND`",
         )
@@ -152,10 +152,14 @@ def _write_build(project: Project, package: Package, manager: Manager, major: in
     return tuple(steps)
 
 
-def _find_server_build(project: Project, package: Package) -> str:
-    """Return the script that makes the file that `start` runs, if the build script makes only the pages."""
+def _find_server_build(project: Project, package: Package, run: str) -> str:
+    """Return the command that makes the file that `start` runs, if the build script makes only the pages."""
     started = find(r"\bnode (?:-\S+ )*(?:\./)?([\w./-]+)", package.expand("npm start"))
     is_missing = started and not project.match(f"^{re.escape(started)}")
     if not is_missing or _COMPILES_SERVER.search(package.expand(f"npm run {package.build_script}")):
         return ""
-    return next(filter(_SERVER_BUILD.fullmatch, package.scripts), "")
+    script = next(filter(_SERVER_BUILD.fullmatch, package.scripts), "")
+    if script and project.is_established:  # the app may have worked without this script, which may fail
+        is_built = " || ".join(f"[ -f {started}{suffix} ]" for suffix in ("", ".js", "/index.js"))
+        return f"({is_built} || {run} {script})"
+    return script and f"{run} {script}"
