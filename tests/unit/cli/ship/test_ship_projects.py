@@ -187,6 +187,15 @@ FINDINGS = [
         DRIZZLE | {"package.json": package("drizzle-kit", "connect-pg-simple", scripts={"start": "node a"})},
         "new PostgreSQL",
     ),
+    (
+        {
+            "Procfile": "web: npm start",
+            "package.json": package(workspaces=["server"], scripts={"start": "npm start -w server"}),
+            "server/package.json": package("express", "knex", "pg", scripts={"start": "node index.js"}),
+            "server/index.js": "knex({client: 'pg', connection: process.env.DATABASE_URL})",
+        },
+        "new PostgreSQL",
+    ),
     ({"package.json": package("prisma=8", scripts={"start": "node a"})}, "prisma contract emit"),
     (HELLO | {"package.json": package("next=99", scripts={"build": "next build"})}, "but the app has 99"),
     (

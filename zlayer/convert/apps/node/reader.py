@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from zlayer.convert.apps.bots import find_bot, run_as_bot
 from zlayer.convert.apps.findings import WEB, Declared, Runtime
-from zlayer.convert.apps.languages import BY_MARKER
+from zlayer.convert.apps.languages import BY_MARKER, why_not_deployed
 from zlayer.convert.apps.node.frameworks import VARIABLES, check_version, find_framework
 from zlayer.convert.apps.node.package_json import FILE, Package, list_local_packages
 from zlayer.convert.apps.node.recipe import write_recipe
@@ -20,9 +20,8 @@ from zlayer.convert.apps.project import Project
 _VERSION = "NODE_VERSION"
 _ON_VITE = frozenset({"@tanstack/react-start", "@solidjs/start"})  # their servers render pages, and have no row
 # An app may import these although only another package, or the package.json of a folder, names them
-_IMPORTED = (
-    r"""(?:from|require\() *["'](pg|postgres|mysql2|ioredis|redis|mongoose|mongodb|puppeteer)(?:/promise)?["']"""
-)
+_DRIVERS = "pg|postgres|mysql2|ioredis|redis|mongoose|mongodb"
+_IMPORTED = rf"""(?:from|require\() *["']({_DRIVERS}|puppeteer)(?:/promise)?["']"""
 
 
 def read(project: Project, declared: Declared) -> Runtime:
@@ -80,6 +79,9 @@ def _search_packages(project: Project) -> Iterator[str]:
     yield from (f"prisma:{match[1]}" for _, match in project.search(r'provider *= *"(\w+)"', r"\.prisma$"))
     if not project.is_established:
         yield from (match[1] for _, match in project.search(_IMPORTED))
+        for file in project.match(rf"/{FILE}$"):  # Knex and Sequelize import their driver themselves
+            if not why_not_deployed(posixpath.dirname(file)):
+                yield from re.findall(rf'"({_DRIVERS})" *:', project.read_start(file))
 
 
 def _complete_server(project: Project, package: Package, runtime: Runtime) -> Runtime:
