@@ -23,7 +23,7 @@ from zlayer.data.backups.data_core import next_attempt, note_result
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.state.backups import Backups
-from zlayer.errors import DataBackupError, ZlayerError
+from zlayer.errors import DataBackupError, ImageNotFoundError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
@@ -173,7 +173,13 @@ class StateUploads:
         has_changed = self._uploads.get(target) != uploads
         if self._images is not None and self._targets.images_choice(target) is not None and (has_changed or is_due):
             self._uploads.pop(target, None)
-            await self._images[1].save((await self._targets.open(target, CLUSTER_REPOSITORY))[1], uploads)
+            _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
+            try:
+                await self._images[1].save(repository, uploads)
+            except ImageNotFoundError:
+                if uploads == await self._list_uploads(target):
+                    raise
+                return await self._copy_images(target, is_due=True)  # an image was removed since it was listed
         self._uploads[target] = uploads
         return has_changed
 
