@@ -86,6 +86,9 @@ def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
         reported_at = time.monotonic()
         other.wait(lambda: world.acks[-1].sent_at > reported_at, "writes while the disk hangs", 30)
         assert set(other.node_states().values()) == {"ready"}
+        shown = other.zlayer("cluster", "status", check=False)
+        assert (shown.returncode, "0 more may fail" in shown.stdout) == (1, True), shown.stdout
+        assert f"the etcd of {name} runs, but stores no changes" in shown.stdout
         asyncio.run(world.repair(""))
         assert asyncio.run(settle(world))[1] == set()
         other.wait(lambda: other.cluster_status()["may_fail"] == 1, "all three members", 60)

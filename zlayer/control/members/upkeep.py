@@ -31,6 +31,7 @@ from zlayer.store.etcd.calls import (
     MEMBERS,
     MOVE_LEADER,
     PROMOTE_MEMBER,
+    RANGE,
     REMOVE_MEMBER,
     STATUS,
 )
@@ -75,12 +76,22 @@ async def _query_member(client: EtcdClient, member: pb.Member, *, is_full: bool)
         return unanswered
     return msgspec.structs.replace(
         unanswered,
-        answers=True,
+        answers=member.is_learner or await _is_current(client, unanswered.place),
         size_bytes=status.db_size,
         used_bytes=status.db_size_in_use,
         version=status.version,
         is_leader=status.leader == member.id,
     )
+
+
+async def _is_current(client: EtcdClient, place: str) -> bool:
+    """Return whether a voter has stored all changes. With a hung disk or without a quorum, it still reports its status,
+    but serves no linearizable read."""
+    try:
+        await client.call(RANGE, pb.RangeRequest(key=b"health"), at=place, timeout_s=STATUS_S)
+    except StoreUnavailableError:
+        return False
+    return True
 
 
 class Upkeep:

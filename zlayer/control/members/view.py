@@ -35,14 +35,18 @@ def view_of(members: Sequence[Member], name_of: Callable[[str], str]) -> Cluster
             )
             for member in sorted(members, key=lambda member: (member.is_learner, name_of(member.node)))
         ),
-        message=_message(members, spare),
+        message=_message(members, spare, name_of),
     )
 
 
-def _message(members: Sequence[Member], spare: int) -> str:
+def _message(members: Sequence[Member], spare: int, name_of: Callable[[str], str]) -> str:
     if any(member.is_full for member in members):
         return "it is full and accepts no writes until it has freed space, which takes some seconds"
     silent = sum(not member.answers for member in members)
+    stuck = [name_of(member.node) for member in members if member.version and not member.answers]
+    if stuck and len(stuck) == silent:
+        fix = "check its disk and network with zlayer status"
+        return f"the etcd of {', '.join(stuck)} runs, but stores no changes: {fix}"
     if silent:
         fix = "start zlayer serve there, or remove them with zlayer node rm"
         return f"{silent} of {len(members)} servers do not answer: {fix}"

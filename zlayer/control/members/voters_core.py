@@ -19,10 +19,10 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     node: str  # ID of the member's node; empty: the member has never started
     place: str = ""  # address:port for clients; empty: the member has never started
     is_learner: bool = False
-    answers: bool = True
+    answers: bool = True  # a voter must also have stored all changes
     size_bytes: int = 0
     used_bytes: int = 0
-    version: str = ""
+    version: str = ""  # empty: the member has not reported its status
     is_leader: bool = False
     is_full: bool = False  # there is an alarm, so the store accepts no writes
 
