@@ -111,7 +111,11 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         raise InvalidError(
             "all nodes of a cluster have the same public ports", fix="leave out --http-port and --https-port"
         )
-    nodes = cluster.get("/api/v1/nodes", list[NodeSummary])
+    try:
+        nodes = cluster.get("/api/v1/nodes", list[NodeSummary])
+    except UnreachableError as exc:
+        fix = f"{exc.fix}. If that cluster is lost, start another for its recovery: zlayer machine add {url} --new"
+        raise UnreachableError(exc.what, where=exc.where, why=exc.why, fix=fix) from exc
     settings = {setting.name: setting for setting in cluster.get("/api/v1/settings", list[SettingView])}
     with MachineSetup(url, source) as setup:
         _say(setup, describe_machine(setup.machine))

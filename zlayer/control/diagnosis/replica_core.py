@@ -81,6 +81,9 @@ def _check_node(replica: _Replica) -> Condition | None:
         kind = "node-silent-with-volume"
     elif replica.service.writes_to_host:
         kind = "node-silent-with-folder"
+    elif view.is_lost and not view.silent_since:
+        text = "its node was removed"
+        return make_condition("leaving", replica.place, f"{replica.name} is being replaced: {text}", text)
     return make_condition(kind, replica.place, f"{replica.name} is on {text}", text)
 
 

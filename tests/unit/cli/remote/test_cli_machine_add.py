@@ -24,8 +24,10 @@ from zlayer.cli.remote.machine_core import (
 )
 from zlayer.cli.remote.machine_setup import Finding
 from zlayer.cli.remote.ssh_shell import SshShell
+from zlayer.client.api_client import ApiClient
 from zlayer.client.contexts import Context, edit_contexts
 from zlayer.client.ssh_transport import parse_ssh_url
+from zlayer.client.transport import UnixTransport
 from zlayer.errors import ConfigError, ConflictError, UnreachableError, ZlayerError
 
 DEBIAN = Machine(
@@ -257,3 +259,11 @@ def test_a_closed_port_is_named_with_the_command_that_opens_it(firewall: str, fi
     lines = explain_closed_ports(visits, firewall, "ssh bob@web-1", has_sudo=True).splitlines()
     assert (lines[0], lines[2]) == ("warning: visitors do not reach port 443 at 203.0.113.5", f"  try: {fix}")
     assert explain_closed_ports([visits[0], no_ipv6], firewall, "ssh bob@web-1", has_sudo=True) == ""
+
+
+def test_a_machine_for_a_lost_cluster_gets_the_option_for_a_new_one(tmp_path: Path) -> None:
+    cluster = ApiClient(UnixTransport(str(tmp_path / "lost.sock")))
+    options = machine_steps.NodeOptions(name="", labels={}, is_server=False, ports={})
+    with pytest.raises(UnreachableError) as refusal:
+        machine_steps.join_cluster("ssh://root@198.51.100.7", None, options, cluster, "prod")
+    assert refusal.value.fix.endswith("zlayer machine add ssh://root@198.51.100.7 --new")

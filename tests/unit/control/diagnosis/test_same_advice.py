@@ -356,3 +356,10 @@ def test_the_fix_after_a_roll_back_needs_no_replica(kind: str) -> None:
     assert finding.fix == explain_service(shop.evidence(), "web").fix == verdict_of(state).fix
     assert _failure("shop", 1, state, 1.0, has_timeout=False).fix.startswith(finding.fix)
     assert (CASES["rolled-back" if kind == "crashed" else kind][1]) in finding.fix
+
+
+def test_a_replica_on_a_removed_node_only_waits_for_its_successor() -> None:
+    left = replace(replica(WEB), silent_since=0.0, node_name="", is_lost=True)
+    shop = Shop(WEB).change(views={"web": [left]}, stats=())
+    assert "on that node" not in explain_service(shop.evidence(), "web").fix
+    assert shop.progress().services[0].status != "ready"
