@@ -23,6 +23,7 @@ from zlayer.data.standby.standby_core import (
     prepare_command,
     probe_command,
     promote_command,
+    unreplicated_command,
     watch_command,
 )
 from zlayer.errors import ConflictError, HostError, NotFoundError, UnreachableError
@@ -120,6 +121,7 @@ class Databases:
                 self.rows[copy, COPY] = set(self.rows.setdefault((home, DATA), set()))
             return f"streaming 0.01 reserved 7001 {self.replied_at}" if copies else "- 0 reserved 7001"
         answers = {READ_COMMAND: "{}", inspect_command(): "7 7 - -", probe_command(): "0 7", forget_command(): ""}
+        answers[unreplicated_command()] = ""
         return "1700000000.5 7\n" if argv == promote_command() else answers[argv]
 
     def runs(self, deployment: str, node: NodeId) -> bool:
@@ -373,3 +375,25 @@ async def take_step(standbys: Standbys, chance: random.Random) -> None:
 async def power_off(cluster: Cluster, node: NodeId) -> None:
     await cluster.silence(node)
     cluster.nodes[node].known.clear()
+
+
+async def test_a_ready_database_is_not_called_unready_while_its_standby_is_prepared(tmp_path: Path) -> None:
+    async with running(tmp_path, QUICK) as cluster:
+        databases, seen = Databases(cluster), []
+        standbys = await create_standbys(cluster, databases, tmp_path)
+        await deploy(cluster, "n1, n2")
+        await until(standbys, lambda view: bool(view.problem))
+        [stored] = cluster.cache.snapshot(cluster.tables.standbys).values()
+        earlier = msgspec.structs.replace(stored.value, problem="shop/db is not ready", fix="zlayer volume move")
+        await cluster.tables.standbys.put(stored.key, earlier)
+        await cluster.join("n2")
+        ask = databases.ask
+
+        async def look_and_ask(node: NodeId, call: w.Work) -> object:
+            if isinstance(call, w.RunCommand) and call.argv == prepare_command():
+                seen.extend(view.problem for view in standbys.list())
+            return await ask(node, call)
+
+        databases.ask = look_and_ask
+        await until(standbys, lambda view: view.state == "streaming")
+        assert seen == [""]

@@ -192,7 +192,11 @@ class StandbyRecords:
         streamed_at = self._record.current_at if self._record.has_data else 0.0
         way_back = find_way_back(self._cache, self._tables, self._volume, since=max(taken_over_at, streamed_at))
         fix = f"zlayer why {self._name}{f'; if its data is lost: {way_back}' if way_back else ''}"
-        raise ConflictError(f"{self._name} is not ready", fix=fix)
+        raise ConflictError(self._not_ready, fix=fix)
+
+    @property
+    def _not_ready(self) -> str:
+        return f"{self._name} is not ready"
 
     def _find_ready(self, home: NodeId) -> AllocationStatus | None:
         for view in replica_views(self._cache, self._tables).get(self._key, ()):

@@ -58,6 +58,9 @@ class Upkeep(StandbyRecords):
         self._check_secret(name)
         self._find_nodes(home)
         replica = self._find_replica(home)
+        # The next command can take long, and the advice for an unready database would replace its data
+        if self._record.problem == self._not_ready and not await self._change(problem="", fix=""):
+            return
         password, salt = secrets.token_urlsafe(32), secrets.token_bytes(16)
         output = await self._run(replica, prepare_command(), {"STANDBY_HASH": hash_password(password, salt)}, COMMAND_S)
         settings = read_settings(output)
