@@ -147,7 +147,7 @@ def test_a_drain_continues_after_a_kill_of_the_control_process(shared: Instance)
 
 def test_a_name_can_be_deployed_again_once_its_deletion_has_finished(shared: Instance) -> None:
     shared.deploy(deployment("lab", echo=service(env={"ROLL": "1"})))
-    (asked,) = slow(shared, 1, 3)
+    (asked,) = slow(shared, 1, 8)  # three commands must fit into this time, also on busy CPUs
     going = shared.spawn("down", "lab")
     shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "deleting", "the deletion to begin")
     again = deployment("lab", echo=service(env={"ROLL": "2"}))

@@ -97,6 +97,10 @@ async def compare(odds: list[Odd], folder: Path) -> list[tuple[Odd, Seen, Seen, 
                 play_all(odds, ports[1], for_nginx),
                 play_all(odds, ports[2], for_haproxy),
             )
+            for seen, own_ports, backends in ((found[1], ports[1], for_nginx), (found[2], ports[2], for_haproxy)):
+                for index, odd in enumerate(odds):
+                    if found[0][index].is_taken and not seen[index].status:  # on a busy machine, a peer may be late
+                        [seen[index]] = await play_all([odd], own_ports, backends)
     return list(zip(odds, *found, strict=True))
 
 
