@@ -74,6 +74,20 @@ def test_visitors_avoid_the_only_server_while_its_disk_hangs(tmp_path: Path) -> 
 
 
 @pytest.mark.long
+def test_a_deploy_ends_although_a_hung_disk_keeps_a_replica_from_stopping(tmp_path: Path) -> None:
+    with cluster_of(2) as cluster:
+        server, worker = cluster.machines
+        worker.data.mkdir()
+        with BlockDisk(worker.space, tmp_path / "disk", worker.data) as disk:
+            cluster.start()
+            server.deploy(deployment("site", web=service("web:v1", 2)))
+            disk.hang()
+            server.deploy(deployment("site", web=service("web:v1", 2, env={"COLOR": "green"})))
+            assert [replica["node"] for replica in server.replicas("site/web")] == [server.name] * 2
+            assert server.try_get("/") == 200
+
+
+@pytest.mark.long
 def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
     with real_world(History("three servers", True, ((Step("hang_disk"),),)), NodeLimits()) as world:
         asyncio.run(settle(world))

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.replicas.readiness_core import is_gone, is_ready
+from zlayer.control.rollout.broken_disk_core import is_abandoned
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.diagnosis.advice_core import make_condition
@@ -18,8 +19,7 @@ class Replicas:
 
     def __init__(self, survey: Survey, name: str) -> None:
         observed = survey.observed
-        stop = observed.record.spec.services[name].stop
-        views = (view for view in observed.views.get(name, ()) if not is_gone(view, observed.stats, survey.now, stop))
+        views = (view for view in observed.views.get(name, ()) if not _is_over(view, survey, name))
         self.all = sorted(views, key=_sort_key)
         self.leaving = [view for view in self.all if is_leaving(view)]
         self.live = [view for view in self.all if not is_leaving(view)]
@@ -27,6 +27,15 @@ class Replicas:
         self.asleep = [view for view in self.live if view.status is not None and view.status.asleep]
         expected = (view for view in self.live if view.allocation.desired != "frozen" and not view.is_completed)
         self.unready = [view for view in expected if not is_ready(view, observed.stats)]
+
+
+def _is_over(view: AllocationView, survey: Survey, name: str) -> bool:
+    observed = survey.observed
+    spec = observed.record.spec.services[name]
+    node = observed.nodes.get(view.allocation.node) if view.allocation.node is not None else None
+    if node is not None and node.broken_disk and is_abandoned(view, spec, observed.views[name], survey.now):
+        return True
+    return is_gone(view, observed.stats, survey.now, spec.stop)
 
 
 def list_progress_conditions(survey: Survey, name: str, *, is_untouched: bool) -> Iterator[Condition]:

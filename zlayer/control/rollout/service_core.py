@@ -5,10 +5,11 @@ from collections.abc import Mapping
 import msgspec
 
 from zlayer.control.replicas.dependencies_core import OPEN, Gate
-from zlayer.control.replicas.readiness_core import available_at, gone_at, is_due, is_gone, is_healthy, is_ready
+from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone, is_healthy, is_ready
+from zlayer.control.rollout.broken_disk_core import is_abandoned, is_untied
 from zlayer.control.rollout.startup_core import Others, has_image_volume
 from zlayer.model.allocation import AllocationStatus, AllocationView
-from zlayer.model.deployment import PerNodeScale, Service, Stop
+from zlayer.model.deployment import Service, Stop
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
@@ -122,20 +123,15 @@ def _can_move(view: AllocationView, state: ServiceState) -> bool:
 
 def leaves_broken_disk(view: AllocationView, state: ServiceState) -> bool:
     """Return whether a replica is on a node with a broken disk, and has no data or other tie there."""
-    spec = state.spec
-    if view.allocation.node not in state.broken or spec is None or isinstance(spec.scale, PerNodeScale):
+    if view.allocation.node not in state.broken or state.spec is None:
         return False
-    has_volume = any(volume.name for volume in spec.volumes) or spec.writes_to_host
-    return not (has_volume or state.has_own_data or view.allocation.inherits_data or spec.network.share)
+    return is_untied(view, state.spec, state.views)
 
 
 def _is_left_on_broken_disk(view: AllocationView, state: ServiceState, now: float) -> bool:
-    """Return whether nobody waits any longer for the stop of a replica: a node with a hung disk cannot stop it. A
-    replica that must not run beside its successor is still awaited."""
-    spec = state.spec
-    if spec is None or spec.placement.singleton or spec.update.strategy == "recreate":
+    if view.allocation.node not in state.broken or state.spec is None:
         return False
-    return leaves_broken_disk(view, state) and is_due(gone_at(view, state.stop), now, state.stop.grace_s)
+    return is_abandoned(view, state.spec, state.views, now)
 
 
 def _is_apart_from_network(view: AllocationView, state: ServiceState) -> bool:

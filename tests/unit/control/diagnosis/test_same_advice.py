@@ -363,3 +363,11 @@ def test_a_replica_on_a_removed_node_only_waits_for_its_successor() -> None:
     shop = Shop(WEB).change(views={"web": [left]}, stats=())
     assert "on that node" not in explain_service(shop.evidence(), "web").fix
     assert shop.progress().services[0].status != "ready"
+
+
+@pytest.mark.parametrize(("broken_disk", "state"), [("", "deploying"), ("writes do not finish", "ready")])
+def test_a_stop_that_hangs_on_a_broken_disk_does_not_delay_the_end_of_a_deploy(broken_disk: str, state: str) -> None:
+    stuck = replica(WEB, desired="stopped", stopped_at=NOW - 600, node=OTHER_NODE.id)
+    shop = Shop(WEB)
+    nodes = {**shop.observed.nodes, OTHER_NODE.id: replace(OTHER_NODE, broken_disk=broken_disk)}
+    assert shop.change(views={"web": [replica(WEB), stuck]}, nodes=nodes).progress().services[0].status == state
