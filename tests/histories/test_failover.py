@@ -47,7 +47,7 @@ def in_world(layout: str = "two workers", *, is_synchronous: bool = True):
     return decorate
 
 
-@pytest.mark.parametrize("seed", [*range(12), 18, 78, 235, 1531, 1744, 1798905504])
+@pytest.mark.parametrize("seed", [*range(12), 18, 78, 235, 1531, 1744, 1798905504, 1799082564])
 def test_a_random_history_keeps_the_promises(seed: int) -> None:
     run(make_history(seed))
 

@@ -72,6 +72,7 @@ class SimulatedWorld(World):
         self._leader, self._led_at, self._elected_at = "", 0.0, 0.0
         self._outdated: WatchCache | None = None  # what a former leader knows
         self._rows, self._change = itertools.count(1), 0
+        self._must_deploy = False  # the last deploy was refused; the operator repeats it once the faults have ended
         self._reset_periods: set[str] = set()  # in which the user removed the setting
         self._routed: set[int] = set()  # the pids of primaries
         self._restored: set[str] = set()  # the machines that have got their snapshots
@@ -336,7 +337,7 @@ class SimulatedWorld(World):
         db = self.database("database:17", self._change, is_broken=is_broken) | more
         text = deployment("shop", db={key: value for key, value in db.items() if key != without}, one=one)
         spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()
-        await self._type(lambda server: server.admission.admit(spec))
+        self._must_deploy = not await self._type(lambda server: server.admission.admit(spec))
 
     async def read_standby(self) -> dict[str, Any]:
         return msgspec.to_builtins(self.server.standbys.list()[0]) if self.server else {}
@@ -353,7 +354,7 @@ class SimulatedWorld(World):
         for name in self.names:
             await self._type(lambda server, name=name: server.admission.drain_node(name, drained=False))
         db = self.cache.find(self.tables.deployments, "shop").value.spec.services["db"]
-        if db.command.entrypoint or db.standby.synchronous != self.is_synchronous:
+        if self._must_deploy or db.command.entrypoint or db.standby.synchronous != self.is_synchronous:
             await self._send()
         is_busy = self.cache.snapshot(self.tables.outages) or not all(task.done() for task in self._commands)
         if (
