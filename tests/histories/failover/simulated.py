@@ -72,7 +72,6 @@ class SimulatedWorld(World):
         self._leader, self._led_at, self._elected_at = "", 0.0, 0.0
         self._outdated: WatchCache | None = None  # what a former leader knows
         self._rows, self._change = itertools.count(1), 0
-        self._must_deploy = False  # the last deploy was refused; the operator repeats it once the faults have ended
         self._reset_periods: set[str] = set()  # in which the user removed the setting
         self._routed: set[int] = set()  # the pids of primaries
         self._restored: set[str] = set()  # the machines that have got their snapshots
@@ -337,7 +336,7 @@ class SimulatedWorld(World):
         db = self.database("database:17", self._change, is_broken=is_broken) | more
         text = deployment("shop", db={key: value for key, value in db.items() if key != without}, one=one)
         spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()
-        self._must_deploy = not await self._type(lambda server: server.admission.admit(spec))
+        await self._type(lambda server: server.admission.admit(spec))
 
     async def read_standby(self) -> dict[str, Any]:
         return msgspec.to_builtins(self.server.standbys.list()[0]) if self.server else {}
@@ -354,8 +353,9 @@ class SimulatedWorld(World):
         for name in self.names:
             await self._type(lambda server, name=name: server.admission.drain_node(name, drained=False))
         db = self.cache.find(self.tables.deployments, "shop").value.spec.services["db"]
-        if self._must_deploy or db.command.entrypoint or db.standby.synchronous != self.is_synchronous:
-            await self._send()
+        is_current = db.env["CHANGE"] == str(self._change) and db.standby.synchronous == self.is_synchronous
+        if db.command.entrypoint or not is_current:
+            await self._send()  # the operator repeats a deploy that was refused or rolled back
         is_busy = self.cache.snapshot(self.tables.outages) or not all(task.done() for task in self._commands)
         if (
             is_busy
