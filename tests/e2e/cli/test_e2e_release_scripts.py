@@ -22,7 +22,7 @@ from rig.instance import Instance
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
 
-RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3", "0.5.0": "b7a8672b"}
+RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3", "0.5.0": "b7a8672b", "0.6.0": "a04b4e246"}
 SCRIPTS = Path(__file__).parent / "scripts"
 SCRIPT_S = 600
 

@@ -71,7 +71,8 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
         ("4e13353f", "0.2.0"),
         ("53ff6525", "0.3.0"),
         ("811053a3", "0.4.0"),
-        pytest.param("b7a8672b", "0.5.0", marks=pytest.mark.release),
+        ("b7a8672b", "0.5.0"),
+        pytest.param("a04b4e246", "0.6.0", marks=pytest.mark.release),
     ],
 )
 def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, version: str) -> None:

@@ -54,7 +54,7 @@ def used(shared: Instance) -> str:
     return shared.api("GET", "/metrics").body.decode()
 
 
-@pytest.mark.parametrize("release", ["first", "second", "third", "fourth", "fifth", "sixth", "seventh"])
+@pytest.mark.parametrize("release", ["first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth"])
 @pytest.mark.smoke
 def test_no_metric_or_label_was_removed(used: str, release: str) -> None:
     """Dashboards and alerts written for an earlier release find every metric with its labels."""

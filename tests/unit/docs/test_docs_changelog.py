@@ -7,7 +7,15 @@ import pytest
 
 CHANGELOG = Path(__file__).parents[3] / "CHANGELOG.md"
 RELEASES = {text.split()[0]: text for text in CHANGELOG.read_text().split("\n## ")[1:]}
-PARTS = ["What to do when upgrading", "New", "Corrected results", "Known issues"]
+PARTS = [
+    "What to do when upgrading",
+    "Before you upgrade",
+    "Changed behaviour",
+    "For scripts",
+    "New",
+    "Corrected results",
+    "Known issues",
+]
 
 
 @pytest.mark.parametrize("version", RELEASES)

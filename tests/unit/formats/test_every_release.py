@@ -7,7 +7,7 @@ another file.
 
 `records-edition-3.json` has records of every table with all their fields, as 4e13353f (0.2.0) encodes the values of
 tests/rig/samples.py. `records-edition-4.json` has those of 53ff6525 (0.3.0), `records-0.4.0.json` those of
-811053a3, and `records-0.5.0.json` those of b7a8672b.
+811053a3, `records-0.5.0.json` those of b7a8672b, and `records-0.6.0.json` those of a04b4e246.
 """
 
 import json

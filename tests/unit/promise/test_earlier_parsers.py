@@ -15,7 +15,7 @@ from rig.earlier_release import unpack_source
 from zlayer.config import SpecLimits
 from zlayer.spec import dump, dump_short, parse
 
-RELEASES = ("09f4b4b", "6c3f2ec7", "d4f9d75b", "4e13353f", "53ff6525", "811053a3", "b7a8672b")
+RELEASES = ("09f4b4b", "6c3f2ec7", "d4f9d75b", "4e13353f", "53ff6525", "811053a3", "b7a8672b", "a04b4e246")
 # These command lines parse no printed file. The form with all defaults must keep keys that 0.2.0 has added.
 ONLY_SHORT_FORM = RELEASES[:2]
 LIST_MISTAKES = """

@@ -2,8 +2,9 @@
 
 `first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names,
 `third-release.json` that of d4f9d75b, `fourth-release.json` that of 4e13353f (0.2.0), the first with the keys of JSON
-outputs, `fifth-release.json` that of 53ff6525 (0.3.0), `sixth-release.json` that of 811053a3 (0.4.0), and
-`seventh-release.json` that of b7a8672b (0.5.0), the first whose Python names are only the documented ones.
+outputs, `fifth-release.json` that of 53ff6525 (0.3.0), `sixth-release.json` that of 811053a3 (0.4.0),
+`seventh-release.json` that of b7a8672b (0.5.0), the first whose Python names are only the documented ones, and
+`eighth-release.json` that of a04b4e246 (0.6.0).
 `tests/rig/surface.py` wrote them; the `metrics` are the families of `/metrics`, which test_e2e_metrics.py compares. A
 record never changes. Renamed Python names are found through zlayer/renamed.py.
 """
