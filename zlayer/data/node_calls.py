@@ -15,14 +15,14 @@ from zlayer.model.deployment import ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.data import ExchangedVolume, TableRestored
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN
+from zlayer.model.storage.replication_slots import psql_command
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 from zlayer.node.agent import describe_table
 from zlayer.node.images import Credential, Images
 
 ANSWER_S = 5.0  # for the way to the node and back
 CHECKPOINT_S = 120.0
-CHECKPOINT = ("sh", "-c", f"{POSTGRES_LOGIN}exec psql --no-psqlrc -qwd postgres -c checkpoint")
+CHECKPOINT = psql_command("checkpoint;\n")
 
 Pull: TypeAlias = Callable[[NodeId, ImageSpec], Awaitable[object]]
 

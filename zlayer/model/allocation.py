@@ -205,6 +205,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     takes_direct: bool = False
     boot: str = ""  # the start of the machine's boot id; empty: unknown
     is_overloaded: bool = False  # unhealthy only because its check waits behind requests, which it answers
+    is_exhausted: bool = False  # a database counts as healthy, although it had no connection for its check
     is_completed: bool = False  # the replica has exited with 0, and its service's `restart` lets it stay so
     check_failure: CheckFailure = ""
     maintenance_until: float | None = None  # when the check of the unhealthy replica stopped getting that page

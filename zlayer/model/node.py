@@ -160,6 +160,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     is_arriving: bool = False  # the machine has just started or joined, and does not reach all other nodes yet
     failed_disk: str = ""  # why test writes have failed for 30 s; empty: they have not, or it runs an older version
     is_disk_suspect: bool = False  # the last test write has failed or is late, or the disk has failed
+    is_disk_recovering: bool = False  # the disk has failed, but the last test write has succeeded
     turned_away: tuple[TurnedAway, ...] = ()
 
     @property

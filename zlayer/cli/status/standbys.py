@@ -48,6 +48,8 @@ def describe_standby(standby: StandbyView) -> str:
     text += f": {standby.problem}" if standby.problem else ""
     if standby.why_one_copy:
         text += "; commits have one copy" + (f": {standby.why_one_copy}" if standby.state == "streaming" else "")
+    if standby.is_still_awaited:
+        text += "; commits may still wait for it"
     return f"{text}. Try: {standby.fix}" if standby.fix else text
 
 

@@ -39,7 +39,7 @@ from zlayer.data.databases.passwords import (
 from zlayer.data.databases.passwords_core import define_account, find_accounts
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
-from zlayer.errors import HostError, ZlayerError
+from zlayer.errors import ConflictError, HostError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases
 from zlayer.model.allocation import AllocationStatus
@@ -87,6 +87,7 @@ class Logins:
         self._admission = admission
         self._read_values = read
         self._changed = cache.changed(tables.deployments)
+        self._reported: dict[str, int] = {}  # by deployment: the last revision whose wait was reported
 
     async def check(self, asked: Deployment) -> None:
         """Raise ConflictError if the data in a volume cannot get the login that `asked` has for it."""
@@ -176,6 +177,7 @@ class Logins:
             await self._note(record, "", None, f"the database has this revision's value of {names}", "info")
         except (ZlayerError, TimeoutError) as exc:
             log.warning("password not changed yet", extra={"deployment": spec.name, "why": str(exc)})
+            await self._report_wait(record.value, exc)
 
     async def _set(self, replica: AllocationStatus, service: Service, secret: str) -> bool:
         values = dict(sorted((await self._read_values(secret)).items(), reverse=True))
@@ -205,7 +207,24 @@ class Logins:
                 continue
             except (ZlayerError, TimeoutError) as exc:
                 log.warning("login not adapted yet", extra={"deployment": spec.name, "why": str(exc)})
+                await self._report_wait(record.value, exc)
         return None
+
+    async def _report_wait(self, record: DeploymentRecord, error: Exception) -> None:
+        """Record once for each revision that its login waits for a connection."""
+        spec = record.spec
+        if not isinstance(error, ConflictError) or self._reported.get(spec.key) == record.revision:
+            return
+        self._reported[spec.key] = record.revision
+        event = Decision(
+            at=self._clock.now(),
+            kind="password",
+            deployment=spec.name,
+            revision=record.revision,
+            message=f"the login of this revision is not set yet: {error.summary}. Try: {error.fix}",
+            level="warning",
+        )
+        await self._cache.write(self._tables, (), (self._tables.op_put_decision(event),))
 
     async def _adapt(self, spec: Deployment, database: Database, replica: AllocationStatus) -> tuple[str, str]:
         """Return why the login is refused, or else what was done. Raises _NotListeningError, ZlayerError."""

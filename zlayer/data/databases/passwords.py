@@ -1,5 +1,6 @@
 """Keeps a secret and a database's password equal, so that no client is locked out. See passwords_core.py."""
 
+import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
@@ -15,6 +16,7 @@ from zlayer.link.work import (
     FindDatabases,
 )
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases.connections import EXHAUSTED, advise_on_connections, is_exhausted
 from zlayer.model.databases.postgres import SET_CLIENT_PASSWORD
 from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account
@@ -27,6 +29,8 @@ from zlayer.model.storage.written_data import Database, find_database, find_data
 from zlayer.store import Tables, WatchCache
 
 LOGIN_S = 30.0
+CONNECTION_TRIES = 15  # while clients hold all connections
+CONNECTION_PAUSE_S = 1.0
 LISTEN_S = 120.0  # without a health check, a server counts as healthy before it listens
 ReadValues = Callable[[str], Awaitable[Mapping[int, bytes]]]  # returns the kept values of a secret, by version
 
@@ -217,10 +221,21 @@ async def _run(nodes: Nodes, replica: AllocationStatus, script: str, values: Map
 
 
 async def try_script(nodes: Nodes, replica: AllocationStatus, script: str, values: Mapping[str, bytes]) -> str:
-    """Run a script with these variables, and the container's address as $1. Return its error; empty: none."""
+    """Run a script with these variables, and the container's address as $1. Return its error; empty: none.
+
+    A server without a free connection has not judged the login. Raises ConflictError if that lasts.
+    """
     env = {name: value.decode(errors="replace").replace("\0", "") for name, value in values.items()}
-    try:
-        await run_command(nodes, replica, ("sh", "-c", script, "sh", replica.address4 or "127.0.0.1"), env, LOGIN_S)
-    except HostError as exc:
-        return exc.why or exc.summary
-    return ""
+    argv = ("sh", "-c", script, "sh", replica.address4 or "127.0.0.1")
+    for _ in range(CONNECTION_TRIES):
+        try:
+            await run_command(nodes, replica, argv, env, LOGIN_S)
+        except HostError as exc:
+            if not is_exhausted(exc.why):
+                return exc.why or exc.summary
+        else:
+            return ""
+        await asyncio.sleep(CONNECTION_PAUSE_S)
+    raise ConflictError(
+        "zlayer cannot log in to the database", why=EXHAUSTED, fix=advise_on_connections("the database")
+    )

@@ -11,7 +11,13 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.model.storage.replication_slots import OWN_NAMES, STANDBY_SENDER, SYNCHRONOUS_NAMES, psql_command
+from zlayer.model.storage.replication_slots import (
+    IS_EXHAUSTED,
+    OWN_NAMES,
+    STANDBY_SENDER,
+    SYNCHRONOUS_NAMES,
+    psql_command,
+)
 from zlayer.model.storage.standbys import StandbyRecord
 
 STALLED_S = 5.0  # commits wait so long for a standby that is absent, or flushes nothing
@@ -33,7 +39,8 @@ select json_build_object('names', setting, 'saved_names', {_IN_FILES}, 'is_fixed
     'started_at', coalesce(pg_last_wal_replay_lsn() - '0/0', (select checkpoint_lsn - '0/0' + 160
         from pg_control_checkpoint() where checkpoint_time < date_trunc('second', pg_postmaster_start_time()))),
     'is_flushing', exists (select from pg_stat_activity
-        where wait_event_type = 'IO' and wait_event ~* '^wal(init)?(write|sync)$'))
+        where wait_event_type = 'IO' and wait_event ~* '^wal(init)?(write|sync)$'),
+    'is_exhausted', {IS_EXHAUSTED})
 from pg_settings where name = '{SYNCHRONOUS_NAMES}';
 """)  # noqa: S608 - constants
 # Changes the setting from $FROM_NAMES to $TO_NAMES. The lock ends with the session; its number is "zlayer" in ASCII.
@@ -74,6 +81,7 @@ class Commits(msgspec.Struct, frozen=True, kw_only=True):
     timeline: int = 0
     started_at: int | None = None  # the position at which the server has started; None: no longer known
     is_flushing: bool = False  # a process waits for the disk with the log
+    is_exhausted: bool = False  # clients hold all connections
 
     @property
     def own_names(self) -> str:

@@ -27,6 +27,7 @@ from zlayer.model.workload import fingerprint
 CHECK_S = 2.0
 CHANGING_S = 0.5  # the same while waiting begins; PostgreSQL reloads its settings meanwhile
 BARRIER_S = 240.0
+EXHAUSTED_S = 30.0
 STRAY_S = 60.0  # the same for an asynchronous standby: a restored state may not know that commits wait
 
 
@@ -67,6 +68,9 @@ class CommitsStep(Positions):
             earlier=min(memory.position or commits.position, commits.position),
         )
         memory.position = commits.position
+        await self._note_connections(commits)
+        if self._record.is_ending and not commits.own_names:
+            await self._report_one_copy()
         match step:
             case "begin":
                 period = secrets.token_hex(8)
@@ -86,6 +90,18 @@ class CommitsStep(Positions):
                 await self._change(why_one_copy=why if self._wants_synchronous else "", waiting_volume=waiting_volume)
                 return min(pause_s, STALLED_S - stalled_s) if self._record.period else pause_s
         return CHANGING_S
+
+    async def _note_connections(self, commits: Commits) -> None:
+        """Record whether the connections are exhausted. Each one that is closed is free for a moment."""
+        memory, now = self._memory, self._now()
+        if commits.is_exhausted:
+            memory.exhausted_until = now + EXHAUSTED_S
+        await self._change(is_exhausted=now < memory.exhausted_until)
+
+    async def _report_one_copy(self) -> None:
+        level: Level = "warning" if self._wants_synchronous else "info"
+        why = self._record.why_one_copy or "the standby catches up"
+        await self._change(self._event(f"commits have one copy: {why}", level), is_ending=False)
 
     async def _is_flush_late(self, commits: Commits | None) -> bool:
         """Record whether the primary's log is stuck. Return whether it may be. Without an answer, nothing changes."""
@@ -108,15 +124,18 @@ class CommitsStep(Positions):
         return msgspec.json.decode(output, type=Commits) if output else None
 
     async def _end(self, primary: AllocationStatus, commits: Commits, why: str) -> None:
-        level: Level = "warning" if self._wants_synchronous else "info"
-        events = [self._event(f"commits have one copy: {why}", level)] if self._record.is_synchronous else []
         ended = msgspec.structs.replace(
-            self._record, period="", is_synchronous=False, why_one_copy=why, waiting_volume=self._volume[1]
+            self._record,
+            period="",
+            is_synchronous=False,
+            is_ending=self._record.is_synchronous or self._record.is_ending,
+            why_one_copy=why or self._record.why_one_copy,
+            waiting_volume=self._volume[1],
         )
         if commits.own_names:
             ended = msgspec.structs.replace(ended, last_period=commits.own_names.removeprefix(names_of("")))
         # Also written if it is unchanged: that proves that the observed period is not a later leader's
-        if await self._write(ended, *events) and commits.own_names:
+        if await self._write(ended) and commits.own_names:
             await self._run(primary, CHANGE_COMMAND, {"FROM_NAMES": commits.own_names, "TO_NAMES": ""})
 
     def _find_obstacle(self) -> str:

@@ -33,7 +33,7 @@ from zlayer.model.deployment import (
     Service,
     Update,
 )
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN, POSTGRES_TOOLS
+from zlayer.model.storage.database_logins import POSTGRES_ASK, POSTGRES_LOGIN, POSTGRES_TOOLS
 from zlayer.model.storage.replication_slots import LIMIT_SLOTS, OWN_SLOTS, RELEASE_LIMIT, find_obstacle
 
 PASSWORD = "PGPASSWORD"  # noqa: S105 - the variable
@@ -48,8 +48,7 @@ _ADMIN = f"""\
     exit 1
 fi
 export PGCONNECT_TIMEOUT=10
-ask() {{ psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }}
-set -e
+{POSTGRES_ASK}set -e
 """
 _IN_FOLDER = _ADMIN + """folder=$(ask -c 'show data_directory')\ncd "$folder"\n"""
 _ON_STANDBY = f"unset {PASSWORD}\n"  # there, it is the password of the role that replicates
@@ -139,7 +138,8 @@ ask -F ' ' -c "select ($code <> 2)::int, {_RECEIVED}"
 _UNREPLICATED = f"""\
 ask -c "select 'replication slot ' || slot_name from pg_replication_slots where not (temporary or {OWN_SLOTS})"
 ask -c 'select datname from pg_database where datallowconn' | while IFS= read -r name; do
-    PGDATABASE=$name psql --no-psqlrc -qAt 2>/dev/null <<'end' || true
+    ask_database=$name
+    ask -v ON_ERROR_STOP=0 2>/dev/null <<'end' || true
 set statement_timeout = '2s';
 select format('select %L where exists (select from %s)',
     'unlogged table ' || current_database() || '/' || oid::regclass, oid::regclass)

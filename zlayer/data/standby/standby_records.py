@@ -51,6 +51,8 @@ class Observations(msgspec.Struct, kw_only=True):
     promoted_at: float | None = None
     held_since: float | None = None  # the database waits for its standby's position
     flush_stall: Stall | None = None  # of the primary's own log
+    exhausted_until: float = 0.0  # the database's connections count as exhausted until then
+    exiting_since: float | None = None  # the database has exited, and was not ready since
     surveyed_at: float | None = None  # when `StandbyRecord.unreplicated` was last read
 
 

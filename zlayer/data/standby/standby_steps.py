@@ -2,6 +2,8 @@
 
 from collections.abc import Awaitable, Callable
 
+import msgspec
+
 from zlayer.data.standby.standby_core import (
     probe_command,
 )
@@ -10,6 +12,7 @@ from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.data.standby.standby_takeover import Takeover
 from zlayer.data.standby.standby_upkeep import Upkeep
 from zlayer.data.standby.steps_core import Action, CopyState, Facts, Step, next_step
+from zlayer.model.allocation import AllocationView
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.election import LeaderRecord
 from zlayer.model.fencing_core import Stopped, find_deadlines, has_stopped
@@ -47,7 +50,7 @@ class StandbyStep(Takeover):
         if facts.is_disk_suspect:  # the node's next report may start a takeover
             return PROBE_S
         is_new = record.state != "streaming" and self._now() < record.since + 3 * CHECK_S
-        return BUSY_S if is_new or facts.faulty_s else CHECK_S
+        return BUSY_S if is_new or facts.faulty_s or self._memory.exiting_since else CHECK_S
 
     async def _carry_out(self, step: Step, facts: Facts, home: Record[VolumeRecord], node: NodeId) -> None:
         upkeep = Upkeep(
@@ -64,12 +67,17 @@ class StandbyStep(Takeover):
             "switch over": lambda: self._begin_switchover(home, node),
             "pass the lead": lambda: self._pass_lead(node, step.why),
             "take over": lambda: self._take_over(home, node, facts, step.why),
+            "replace exiting": lambda: self._replace_exiting(home, node, facts, step.why),
             "lock again": lambda: self._lock_again(home, node),
             "await shutdown": lambda: self._await_shutdown(home, node),
             "promote": lambda: self._promote(node),
             "switch": lambda: self._switch(home, node),
         }
         await actions[step.action]()
+
+    async def _replace_exiting(self, home: Record[VolumeRecord], node: NodeId, facts: Facts, why: str) -> None:
+        self._record = msgspec.structs.replace(self._record, crash_takeover_at=self._now())  # stored with the takeover
+        await self._take_over(home, node, facts, why)
 
     def _find_next_leader(self, home: NodeId) -> NodeId | None:
         """Return another server that reports; best a third one, which may reach both sides."""
@@ -128,6 +136,8 @@ class StandbyStep(Takeover):
             received=memory.received,
             quiet_s=memory.probed_at - memory.received_since if is_probed else 0.0,
             machine_fault=fault,
+            exiting_s=self._measure_exiting(node),
+            since_crash_takeover_s=abs(now - record.crash_takeover_at),  # another leader's clock may have been ahead
             is_disk_suspect=is_disk_suspect,
             disk_fault=self._find_disk_fault(node),
             is_running=self._is_running(node),
@@ -168,23 +178,43 @@ class StandbyStep(Takeover):
             return ""
         if all(other.id != self._record.node for other in self._list_free_nodes(node)):
             return ""
+        if stats.is_disk_recovering:
+            return ""
         if stats.failed_disk:
             return f"the disk of {own.name} does not work: {stats.failed_disk}"
         if self._record.is_log_stuck:
             return f"the database on {own.name} cannot write its log"
         return f"{own.name} is drained, and its disk does not answer" if own.is_drained else ""
 
-    def _find_machine_fault(self, node: NodeId) -> str:
-        """Return why the node cannot run the database, if the other node could; empty: a deploy may be the cause."""
+    def _could_run_elsewhere(self, node: NodeId) -> bool:
+        """Return whether the database should run but is not ready, and its standby's node would probably do better: the
+        standby gets a definition only after the database was ready with it. `zlayer restart` changes no definition."""
         cache, tables, record = self._cache, self._tables, self._record
         followed = cache.find(tables.revisions, *revision_key(self._key[0], record.revision)).value
-        is_proven = followed is not None and followed.spec.services.get(self._spec.name) == self._spec
-        stats, own = cache.find(tables.stats, node).value, cache.find(tables.nodes, node).value
-        is_free = any(other.id == record.node for other in self._list_free_nodes(node))
-        if stats is None or own is None or not (is_proven and is_free):
-            return ""
+        proven = followed.spec.services.get(self._spec.name) if followed is not None else None
+        if proven is None or msgspec.structs.replace(proven, restarts=self._spec.restarts) != self._spec:
+            return False
         scale = cache.find(tables.scale, *self._key).value
         if self._find_ready(node) or self._find_operation() or (scale is not None and scale.wanted == 0):
+            return False
+        return self._reports(node) and any(other.id == record.node for other in self._list_free_nodes(node))
+
+    def _measure_exiting(self, node: NodeId) -> float:
+        """Return `Facts.exiting_s`. The time starts with the second exit, since the first may cause a long recovery."""
+        memory, now = self._memory, self._now()
+        if not (self._record.is_synchronous and self._could_run_elsewhere(node)):
+            memory.exiting_since = None
+            return 0.0
+        replicas = self._list_replicas(node)
+        if any(map(_keeps_exiting, replicas)):
+            memory.exiting_since = memory.exiting_since or now
+        is_running = any(view.status is not None and view.status.phase == "running" for view in replicas)
+        return 0.0 if is_running or memory.exiting_since is None else now - memory.exiting_since
+
+    def _find_machine_fault(self, node: NodeId) -> str:
+        """Return why the node cannot run the database, if the other node could; empty: a deploy may be the cause."""
+        stats, own = self._cache.find(self._tables.stats, node).value, self._cache.find(self._tables.nodes, node).value
+        if stats is None or own is None or not self._could_run_elsewhere(node):
             return ""
         statuses = [view.status for view in self._list_replicas(node) if view.status is not None]
         ends = (status.exit or status.last_exit for status in statuses if status.phase != "running")
@@ -193,6 +223,11 @@ class StandbyStep(Takeover):
         faults = (text for text, stored in messages if read_message(text, stored)[1].kind in _DISK_FAULTS)
         disk = next(faults, stats.full_disk)
         return disk or ("it is drained" if own.is_drained else "")
+
+
+def _keeps_exiting(view: AllocationView) -> bool:
+    ended = (view.status.exit or view.status.last_exit) if view.status is not None else None
+    return ended is not None and ended.cause == "ended" and view.allocation.failures > 1
 
 
 class ProbeStep(StandbyRecords):

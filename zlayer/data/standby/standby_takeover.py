@@ -191,7 +191,11 @@ class Takeover(Switchover):
         text += describe_unreplicated(record.unreplicated)
         failover = (record.failover, record.failover_at) if record.switchover else (text, now)
         fresh = StandbyRecord(
-            since=now, transaction_at=record.transaction_at, failover=failover[0], failover_at=failover[1]
+            since=now,
+            transaction_at=record.transaction_at,
+            failover=failover[0],
+            failover_at=failover[1],
+            crash_takeover_at=record.crash_takeover_at,
         )
         copied = self._cache.find(tables.volumes, *self._copy_volume)
         starts = MissingWrites(self._cache, tables, self._volume[0], now)

@@ -291,7 +291,7 @@ class Standbys:
         node = self._cache.snapshot(self._tables.nodes).get((record.node or "",))
         service = deployed.value.spec.services.get(key[1]) if deployed is not None else None
         is_wanted = service is not None and service.standby is not None and service.standby.synchronous
-        has_one_copy = is_wanted and not record.is_synchronous
+        has_one_copy = is_wanted and not (record.is_synchronous or record.is_still_awaited)
         replicas = replica_views(self._cache, self._tables).get((key[0], key[1]), ())
         statuses = [view.status for view in replicas if view.status is not None and view.silent_since is None]
         running = [status for status in statuses if status.phase == "running"]
@@ -300,6 +300,8 @@ class Standbys:
             is_synchronous=record.is_synchronous,
             is_database_behind=record.is_behind and service is not None and has_streaming_standby(service),
             is_log_stuck=record.is_log_stuck,
+            is_still_awaited=record.is_still_awaited and record.state not in TAKING_OVER,
+            is_database_exhausted=record.is_exhausted and bool(running),
             unreplicated=record.unreplicated,
             why_one_copy=(record.why_one_copy or "the standby catches up") if has_one_copy else "",
             backlog_bytes=record.backlog_bytes if record.state == "streaming" else 0,

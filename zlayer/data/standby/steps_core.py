@@ -7,6 +7,7 @@ Two databases must never acknowledge commits. A takeover therefore needs one of 
 - An operator has confirmed that the node is off.
 """
 
+import math
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -18,6 +19,8 @@ from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord, advise_on_
 
 MAX_BEHIND_S = 60.0  # a standby that received nothing for so long before the node was lost takes over only by command
 UNREACHED_S = 3.0  # a synchronous standby takes over only from a primary that has not answered it for so long
+EXITING_S = 120.0  # a synchronous standby takes over from a database that has kept exiting for so long
+EXITING_PAUSE_S = 3600.0  # between two such takeovers: both machines may have the same cause
 
 CopyState = Literal["running", "stopped", "silent", "removed", "undeployed"]  # silent, removed: its node
 Action = Literal[
@@ -31,6 +34,7 @@ Action = Literal[
     "switch over",
     "pass the lead",
     "take over",
+    "replace exiting",
     "lock again",
     "await shutdown",
     "promote",
@@ -71,6 +75,10 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     quiet_s: float = 0.0  # for so long, the standby has received nothing
     machine_fault: str = ""  # why the node cannot run a definition that the standby runs
     faulty_s: float = 0.0
+    # For so long, the database has kept exiting with a definition that the standby runs. 0 while its process runs: a
+    # crash recovery may take long
+    exiting_s: float = 0.0
+    since_crash_takeover_s: float = math.inf
     is_disk_suspect: bool = False  # the last test write of the database's node has failed or is late
     disk_fault: str = ""  # why the database cannot write its log, if the standby's node is healthy
     is_running: bool = False  # the database's replica has not stopped, and its node reports
@@ -152,11 +160,21 @@ def _without_primary(record: StandbyRecord, facts: Facts, limits: NodeLimits) ->
         return step
     if facts.machine_fault and facts.faulty_s >= limits.lost_s:
         return Step("take over", f"{facts.home} cannot run the database: {facts.machine_fault}")
+    if facts.exiting_s >= EXITING_S:
+        return _with_exiting_primary(facts)
     # The node reports through another server. Its commits wait, and only a leader that reaches it can end that.
     if facts.unanswered_s >= 2 * limits.lease_s and facts.unreached_s >= UNREACHED_S:
         why = f"neither the leader nor the standby reaches {facts.home}"
         return Step("pass the lead" if facts.may_pass_lead else "take over", why)
     return None
+
+
+def _with_exiting_primary(facts: Facts) -> Step:
+    why = f"the database on {facts.home} keeps exiting"
+    if facts.since_crash_takeover_s >= EXITING_PAUSE_S:
+        return Step("replace exiting", why)
+    text = f"{why}, as it did on another node less than an hour ago, so the standby takes over only after that hour"
+    return Step("wait", text, f"to let it take over now, switch {facts.home} off: zlayer node lost {facts.home}")
 
 
 def _find_delay(facts: Facts) -> Step | None:

@@ -1,7 +1,7 @@
 """PostgreSQL."""
 
 from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account, Traits
-from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN
+from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_ASK, POSTGRES_LOGIN
 
 # Not by the loopback address, whose clients the image trusts
 _LOGIN = f'{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE} exec psql --no-psqlrc -w -h "$1" -d postgres -c "select 1"'
@@ -32,7 +32,7 @@ _NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting 
 # For the data of another deployment: adds the user, and renames the application's database if there is only one
 ADOPT_POSTGRES = f"""\
 {POSTGRES_ADMIN}{_NAMES}\
-exec psql -XqAtw -d postgres -v ON_ERROR_STOP=1 -v user="$user" -v name="${{name:-$user}}" <<'end'
+ask -v user="$user" -v name="${{name:-$user}}" <<'end'
 set search_path = pg_catalog;
 select not exists (select from pg_roles where rolname = :'user') as is_foreign \\gset
 \\if :is_foreign
@@ -61,9 +61,9 @@ TRAITS = Traits(
     user_variable="POSTGRES_USER",
     database_variable="POSTGRES_DB",
     accounts={"POSTGRES_PASSWORD": Account(_LOGIN, _CHANGE, "psql -U USER postgres", "\\password", "postgres")},
-    describe=f'{POSTGRES_LOGIN}postgres -V && {{ psql -XqAtw -d postgres -c "{_SORT_ORDER}" || :; }}',
+    describe=f'{POSTGRES_LOGIN}{POSTGRES_ASK}postgres -V && {{ ask -c "{_SORT_ORDER}" || :; }}',
     log_in=f"""{POSTGRES_LOGIN}{_NAMES}\
 PGPASSWORD=$TESTED_PASSWORD PGDATABASE=${{name:-$user}} exec psql -Xw -h "$1" -U "$user" -c 'select 1'""",
-    list_names=f"""{POSTGRES_ADMIN}exec psql -XqAtw -d postgres -c "select 'user ' || rolname from pg_roles
+    list_names=f"""{POSTGRES_ADMIN}ask -c "select 'user ' || rolname from pg_roles
 where rolcanlogin union all select 'database ' || datname from pg_database where not datistemplate" """,  # noqa: S608
 )

@@ -31,11 +31,31 @@ PGPORT=${{PGPORT:-$(sed -n 4p "$PGDATA/postmaster.pid" 2>/dev/null)}}
 export PGUSER="${{PGUSER:-postgres}}" PGPASSWORD PGPORT
 """
 
-# Like POSTGRES_LOGIN, but PGUSER becomes a superuser that the data has, whatever the variables name. The socket needs
-# no password by default, and global/1260 is the table of roles. `admin` is empty if no superuser can log in.
+# `ask ARGUMENTS` runs psql in $ask_database up to its first error, also while the app holds every connection. An app
+# that is a superuser takes the reserved ones, too. But a replication connection counts against max_wal_senders, and
+# accepts SQL. In every language, psql exits with 2 and starts with "psql: " if it could not connect, and read no input.
+POSTGRES_ASK = """\
+ask_database=postgres
+ask_once() { PGDATABASE=$ask_database psql -XqAtw -v ON_ERROR_STOP=1 "$@"; }
+ask() {
+    ask_code=0
+    { ask_error=$(ask_once "$@" 2>&1 >&3) || ask_code=$?; } 3>&1
+    case $ask_code$ask_error in
+    "2psql: "*)
+        ask_once -d replication=database "$@" && return
+        ask_code=$?
+        [ $ask_code = 2 ] || return $ask_code ;;
+    esac
+    [ -z "$ask_error" ] || printf '%s\\n' "$ask_error" >&2
+    return $ask_code
+}
+"""
+
+# POSTGRES_LOGIN and POSTGRES_ASK, but PGUSER becomes a superuser that the data has, whatever the variables name. The
+# socket needs no password by default, and global/1260 is the table of roles. `admin` is empty if none can log in.
 POSTGRES_ADMIN = f"""\
-{POSTGRES_LOGIN}admin=
-is_admin() {{ [ "$(psql -XqAtw -U "$1" -d postgres -c 'show is_superuser' 2>/dev/null)" = on ] && admin=$1; }}
+{POSTGRES_LOGIN}{POSTGRES_ASK}admin=
+is_admin() {{ [ "$(ask -U "$1" -c 'show is_superuser' 2>/dev/null)" = on ] && admin=$1; }}
 roles() {{ tr '\\0' '\\n' <"$PGDATA/global/1260" | LC_ALL=C grep -aE '^[A-Za-z_][A-Za-z0-9_-]+$' | grep -v ^pg_; }}
 is_admin "$PGUSER" || for role in $(roles 2>/dev/null | head -n 30); do is_admin "$role" && break; done
 PGUSER=${{admin:-$PGUSER}}

@@ -5,7 +5,7 @@ A slot keeps the write-ahead log that its standby or backup target lacks. The sc
 
 from collections.abc import Iterable
 
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN
+from zlayer.model.storage.database_logins import POSTGRES_ASK, POSTGRES_LOGIN
 
 OLDEST_VERSION = 130000  # has wal_status and max_slot_wal_keep_size
 BACKUP_SLOT = "zlayer_backup_"  # the start of the name
@@ -14,6 +14,11 @@ SYNCHRONOUS_NAMES = "synchronous_standby_names"
 OWN_NAMES = "zlayer_standby, zlayer_period_"  # how the values start that zlayer gives to that setting
 STANDBY_SENDER = """pg_stat_replication
     where pid = (select active_pid from pg_replication_slots where slot_name = 'zlayer_standby')"""
+# Clients that are no superusers do not get the reserved connections
+IS_EXHAUSTED = """(select count(*) >= current_setting('max_connections')::int
+        - current_setting('superuser_reserved_connections')::int
+        - coalesce(current_setting('reserved_connections', true)::int, 0)
+    from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid())"""
 # A standby's role exists before its slot
 _IS_USED = f"""(exists (select from pg_replication_slots where {OWN_SLOTS})
     or exists (select from pg_roles where rolname = 'zlayer_standby'))"""  # noqa: S608 - constants
@@ -60,9 +65,12 @@ where slot_name ~ '^{BACKUP_SLOT}' and slot_name <> all('{{{names}}}');
 
 
 def psql_command(script: str, *options: str, before: str = "") -> tuple[str, ...]:
-    """Return the command that runs a script in a database's container, up to its first error. `before`: shell code."""
-    psql = 'PGCONNECT_TIMEOUT=10 psql -XqAtw -v ON_ERROR_STOP=1 -d postgres "$@"'
-    return ("sh", "-c", f"{before}{POSTGRES_LOGIN}{psql} <<'end'\n{script}end\n", "sh", *options)
+    """Return the command that runs a script in a database's container, up to its first error. `before`: shell code.
+
+    It needs no free connection, unless `options` name another database.
+    """
+    login = f"{before}{POSTGRES_LOGIN}{POSTGRES_ASK}export PGCONNECT_TIMEOUT=10\n"
+    return ("sh", "-c", f"""{login}ask "$@" <<'end'\n{script}end\n""", "sh", *options)
 
 
 def find_obstacle(version: int, wal_level: str, tablespaces: int) -> str:

@@ -65,6 +65,9 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     waiting_volume: str = ""  # name of the volume whose settings may still let commits wait
     last_period: str = ""  # the ID in those settings
     why_one_copy: str = ""
+    is_ending: bool = False  # the standby was synchronous, and PostgreSQL has not shown yet that commits no longer wait
+    is_exhausted: bool = False  # clients have held all of the database's connections within the last half minute
+    crash_takeover_at: float = 0.0  # when a standby last took over from a database that kept exiting
     limits: str = ""  # the higher settings for which the standby was last restarted
     backlog_bytes: int = 0  # received, but not replayed; a promotion replays it first
     # Of a takeover that relies on the standby's silence: its position then. The promotion clears it if nothing more
@@ -85,6 +88,11 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     def may_have_more(self) -> bool:
         """Whether the standby may have commits that the database lacks."""
         return bool(self.survivor) or self.is_behind or (self.mark is not None and self.mark.uncompared is not None)
+
+    @property
+    def is_still_awaited(self) -> bool:
+        """Whether commits may wait for the standby, although they should no longer."""
+        return bool(self.waiting_volume) and not self.period
 
     @property
     def is_heir(self) -> bool:
@@ -134,3 +142,5 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     is_database_behind: bool = False  # the database lacks commits that it once had, and gets no clients
     is_log_stuck: bool = False  # the database has not finished a write to its log for 30 s
     unreplicated: tuple[str, ...] = ()  # unlogged tables with rows and the user's slots, which a takeover loses
+    is_still_awaited: bool = False  # it is no longer synchronous, but commits may still wait for it
+    is_database_exhausted: bool = False  # clients hold all of the database's connections

@@ -27,6 +27,11 @@ class DiskHealth(msgspec.Struct, frozen=True):
         """Whether the last write has failed, or the disk is broken."""
         return self.failing_s > 0
 
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the disk still counts as broken, although the last write has succeeded."""
+        return self.good_writes > 0
+
 
 def note_failure(health: DiskHealth, passed_s: float, why: str) -> DiskHealth:
     """Return the state after the disk has failed for `passed_s` more."""

@@ -24,7 +24,7 @@ class DiskProbe:
     """The loop that tests the disks of some folders."""
 
     def __init__(self, folders: Sequence[Path], clock: Clock, on_change: Callable[[], None]) -> None:
-        """Of `folders` on the same disk, only the first one gets a file. `on_change`: `problem` or `is_suspect` has
+        """Of `folders` on the same disk, only the first one gets a file. `on_change`: one of the properties has
         changed."""
         self._folders = folders
         self._clock = clock
@@ -41,6 +41,11 @@ class DiskProbe:
     def is_suspect(self) -> bool:
         """Whether the last write has failed or is late."""
         return self._health.is_suspect
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the disk still counts as broken, although the last write has succeeded."""
+        return self._health.is_recovering
 
     async def turn(self) -> None:
         """Test the disks regularly, until cancelled."""
@@ -66,9 +71,10 @@ class DiskProbe:
             self._note(note_success(self._health))
 
     def _note(self, health: DiskHealth) -> None:
-        before, self._health = (self.problem, self.is_suspect), health
-        if before != (self.problem, self.is_suspect):
-            log.warning("disk changed", extra={"why": health.why or "it works again"})
+        before, self._health = (self.problem, self.is_suspect, self.is_recovering), health
+        if before != (self.problem, self.is_suspect, self.is_recovering):
+            why = "a write has succeeded" if health.is_recovering else health.why
+            log.warning("disk changed", extra={"why": why or "it works again"})
             self._on_change()
 
     def _write_all(self) -> str:

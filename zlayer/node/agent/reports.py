@@ -212,6 +212,7 @@ class StatsReporter:
             full_disk=describe_full_disk(self._folder) if self._folder is not None else "",
             failed_disk=self.disk.problem if self.disk is not None else "",
             is_disk_suspect=self.disk is not None and self.disk.is_suspect,
+            is_disk_recovering=self.disk is not None and self.disk.is_recovering,
             machine=self._machine.read() if self._machine is not None else None,
             unbound=self._proxy.unbound(),
             checks=self.read_checks(),

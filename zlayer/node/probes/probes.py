@@ -32,6 +32,7 @@ class Outcome(msgspec.Struct, frozen=True):
     has_timed_out: bool = False
     is_maintenance: bool = False
     is_refused: bool = False  # nothing listens on the port
+    is_exhausted: bool = False  # a database works, but had no connection for the check
 
 
 async def probe_tcp(

@@ -119,5 +119,6 @@ def base_command() -> tuple[str, ...]:
 
 
 def tables_command(connection: str) -> tuple[str, ...]:
-    """Return the command that prints a list of `TableFile` for the database of a connection string."""
-    return psql_command(f"set client_encoding = 'UTF8';\n{_TABLES}", "-d", connection)
+    """Return the command that prints a list of `TableFile` for the database of a connection string. Like a base,
+    it needs none of the app's connections."""
+    return psql_command(f"set client_encoding = 'UTF8';\n{_TABLES}", "-d", f"{connection} replication=database")

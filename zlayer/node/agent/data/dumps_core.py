@@ -11,7 +11,7 @@ import msgspec
 from zlayer.model.databases.recognition import find_engine
 from zlayer.model.deployment import BackupMethod, ImageSpec, Service
 from zlayer.model.storage.data import GLOBALS, DataPart
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
+from zlayer.model.storage.database_logins import POSTGRES_ASK, POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
 
 # Names that servers create: in the data folder, and where the log or a tablespace has its own volume
 _DATABASE_FILE = re.compile(
@@ -123,9 +123,10 @@ or exists (select from pg_namespace where oid >= 16384 and nspname !~ '^pg_') or
 or exists (select from pg_namespace join pg_init_privs on objoid = pg_namespace.oid and nspacl <> initprivs
   where classoid = 'pg_namespace'::regclass)"""
 # template1 may be dropped, or closed for connections
-_LIST_BOTH = """\
-psql --no-psqlrc -qAt0 -d postgres -c "$1" || exit
-psql --no-psqlrc -qAt0 -d template1 -c "$2" 2>/dev/null || :"""
+_LIST_BOTH = f"""\
+{POSTGRES_ASK}ask -0 -c "$1" || exit
+ask_database=template1
+ask -0 -c "$2" 2>/dev/null || :"""
 
 
 _USER_TABLES = """\

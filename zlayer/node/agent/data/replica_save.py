@@ -4,17 +4,21 @@ With `method: auto`, a service whose dump cannot be made is stored as files. A c
 were paused is to a database what a power cut is.
 """
 
+import asyncio
 import contextlib
 import secrets
-from collections.abc import Sequence
+import time
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
 from zlayer.base.disk_guard import DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.errors import InvalidError, NotFoundError
+from zlayer.model.databases.connections import EXHAUSTED, is_exhausted
 from zlayer.model.databases.recognition import find_engine
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart, SaveRequest
@@ -53,6 +57,14 @@ from zlayer.node.runtime import Runtime
 
 NOT_SAVED = (TEMPORARY, "lost+found", f"{FORMER_FILES}*")
 STARTING_S = 60.0  # the first backup of a service may find a server that still creates its files
+CONNECTION_S = 60.0  # for so long, each command waits for a free connection
+CONNECTION_PAUSE_S = 2.0
+
+_Result = TypeVar("_Result")
+
+
+class _NoConnectionError(CommandFailedError):
+    """The database's clients have held all its connections for too long."""
 
 
 class _Folder(msgspec.Struct, frozen=True):
@@ -125,7 +137,7 @@ class ReplicaSave:
             return msgspec.structs.replace(backup, parts=parts, keys=keys and min(keys, await self._count_keys(method)))
         try:
             parts = await self._save_dumps(method, tags)
-        except CommandMissingError:
+        except (CommandMissingError, _NoConnectionError):
             raise
         except CommandFailedError:
             await wait_for_server(self._runtime, self._container, method, STARTING_S)
@@ -159,7 +171,8 @@ class ReplicaSave:
             tables = None
             if dump.part.name in databases:
                 tables = int(await self._run(count_tables(dump.part.name), "the tables cannot be counted"))
-            parts.append(msgspec.structs.replace(await self._save_dump(dump, tags), tables=tables))
+            part = await _await_connection(partial(self._save_dump, dump, tags))
+            parts.append(msgspec.structs.replace(part, tables=tables))
         return tuple(parts)
 
     async def _save_dump(self, dump: Dump, tags: tuple[str, ...]) -> DataPart:
@@ -179,7 +192,7 @@ class ReplicaSave:
         )
 
     async def _run(self, argv: tuple[str, ...], failure: str) -> str:
-        return await run_command(self._runtime, self._container, argv, failure)
+        return await _await_connection(partial(run_command, self._runtime, self._container, argv, failure))
 
     # -- files ---------------------------------------------------------------------------------------------------------
 
@@ -236,3 +249,18 @@ class ReplicaSave:
             stored_bytes=None if None in sizes else sum(filter(None, sizes)),
             is_settings=folder.is_settings,
         )
+
+
+async def _await_connection(run: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Repeat a command for as long as the database has no connection for it. Raises CommandFailedError."""
+    deadline = time.monotonic() + CONNECTION_S
+    while True:
+        try:
+            return await run()
+        except CommandFailedError as exc:
+            if not is_exhausted(exc.why):
+                raise
+            if time.monotonic() > deadline:
+                why = f"{EXHAUSTED}, and none became free within {CONNECTION_S:g} s"
+                raise _NoConnectionError(exc.what, why=why) from exc
+        await asyncio.sleep(CONNECTION_PAUSE_S)

@@ -33,6 +33,7 @@ class HealthProgress(msgspec.Struct, frozen=True):
     is_unconfirmed: bool = False  # the first request is sent again after `min_healthy_time`
     answer: Answer | None = None
     is_overloaded: bool = False  # see AllocationStatus
+    is_exhausted: bool = False  # as well
     check_failure: CheckFailure = ""
 
 

@@ -15,6 +15,7 @@ from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.health import health_core
 from zlayer.node.agent.health.answer_core import RequestResult
 from zlayer.node.agent.health.docker_health_core import choose_health, is_expected_to_listen, listen_wait_s
+from zlayer.node.agent.health.exhausted_database import excuse_failure
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.first_request_core import choose_endpoint, missing_answer
 from zlayer.node.agent.health.health_core import HealthProgress
@@ -139,6 +140,7 @@ class HealthWatch:
             failure=failure,
             is_refused=outcome.is_refused,
         )
+        self.progress = msgspec.structs.replace(self.progress, is_exhausted=outcome.is_exhausted)
 
     async def _fit_sort_order(self, note: NoteHealth) -> bool:
         """Return whether PostgreSQL's indexes fit the image. Waiting for that is no failed probe."""
@@ -248,7 +250,9 @@ class HealthWatch:
                 connect = connect_tls if check.is_tls else asyncio.open_connection
                 return await probe_http(self._address, url, expect_status=expect, timeout_s=timeout_s, connect=connect)
             case CommandCheck(argv=argv):
-                return await probe_command(self._exec, argv, timeout_s=timeout_s)
+                outcome = await probe_command(self._exec, argv, timeout_s=timeout_s)
+                service = self._state.assignment.service
+                return await excuse_failure(outcome, service, self._services.runtime, self._container)
 
     async def _is_early(self) -> bool:
         """Return whether a server without a check has just started, and does not listen yet."""

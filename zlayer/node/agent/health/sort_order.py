@@ -61,10 +61,11 @@ _EACH_DATABASE = f"""\
 {POSTGRES_LOGIN}pg_isready -q || exit $((70 + $?))
 {POSTGRES_ADMIN}[ -n "$admin" ] || {{ echo "no superuser can log in" >&2; exit 1; }}
 export PGOPTIONS='-c client_min_messages=error'
-psql -XqAtw -d postgres -c 'select datname from pg_catalog.pg_database where datallowconn and datconnlimit <> -2' | {{
+ask -c 'select datname from pg_catalog.pg_database where datallowconn and datconnlimit <> -2' | {{
   code=0
   while IFS= read -r name; do
-    printf '%s\\n' "$1" | PGDATABASE=$name psql -XqAtw -v ON_ERROR_STOP=1 -v VERBOSITY=verbose || code=1
+    ask_database=$name
+    printf '%s\\n' "$1" | ask -v VERBOSITY=verbose || code=1
   done
   exit $code
 }}

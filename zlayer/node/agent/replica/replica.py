@@ -511,6 +511,7 @@ class Replica:
         is_same = (progress.state, progress.healthy_since) == (before.health, before.healthy_since)
         is_same = is_same and (progress.is_unconfirmed, answer) == (before.is_unconfirmed, before.answer)
         is_same = is_same and progress.is_overloaded == before.is_overloaded
+        is_same = is_same and progress.is_exhausted == before.is_exhausted
         is_same = is_same and progress.check_failure == before.check_failure
         # Probably the program does not listen yet
         is_new = progress.state == "starting" and progress.wait_s < REPORT_FAILURES_FROM_S
@@ -534,6 +535,7 @@ class Replica:
                 health=progress.state,
                 unhealthy_since=unhealthy_since,
                 is_overloaded=progress.is_overloaded,
+                is_exhausted=progress.is_exhausted,
                 healthy_since=progress.healthy_since,
                 is_unconfirmed=progress.is_unconfirmed,
                 answer=answer,

@@ -114,6 +114,7 @@ class ReplicaRecord:
             healthy_since=state.healthy_since if is_running else None,
             unhealthy_since=state.unhealthy_since if is_unhealthy else None,
             is_overloaded=is_unhealthy and state.is_overloaded and not self.pause_reason,
+            is_exhausted=is_running and state.health == "healthy" and state.is_exhausted,
             check_failure=state.check_failure if is_unhealthy else "",
             maintenance_until=state.maintenance_until if is_unhealthy else None,
             runs_command=is_unhealthy and self._commands > 0,

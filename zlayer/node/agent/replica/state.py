@@ -56,6 +56,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     healthy_since: float | None = None
     unhealthy_since: float | None = None  # see AllocationStatus
     is_overloaded: bool = False  # see AllocationStatus
+    is_exhausted: bool = False  # as well
     check_failure: CheckFailure = ""
     maintenance_until: float | None = None  # see AllocationStatus
     is_unconfirmed: bool = False  # see AllocationStatus
