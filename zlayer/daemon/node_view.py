@@ -10,7 +10,7 @@ from zlayer.daemon.node import Node
 from zlayer.model.api import NodeView
 from zlayer.model.node import ARRIVING, NodeCheck
 from zlayer.model.platform import this_platform
-from zlayer.model.problems import DOWNTIME
+from zlayer.model.problems import DOWNTIME, VISITORS
 
 UNSTORED_S = 30.0  # how long a server fails to store its own reports before that is a problem
 LEAST_DOWNTIME_S = 120.0  # a planned reboot takes less
@@ -42,6 +42,8 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks["settings"] = node.reloading.problem
     if disk := agent.disk.problem or describe_full_disk(node.paths.data):
         checks["disk"] = disk
+    if avoided := agent.why_avoided:
+        checks[VISITORS] = f"{avoided}; try: zlayer node ls"
     if firewalls := node.network.firewall_problem:
         checks["firewalls"] = firewalls
     if closed := describe_closed_ports(node.network.find_closed_ports(node.dataplane.public_ports)):

@@ -2,6 +2,8 @@
 
 import msgspec
 
+OTHER_FILES = "other files"  # in `disk_users`: all that zlayer has not written
+
 
 class MachineUsage(msgspec.Struct, frozen=True, kw_only=True):
     """The use of one machine by all its programs, replicas included."""
@@ -16,6 +18,9 @@ class MachineUsage(msgspec.Struct, frozen=True, kw_only=True):
     disk_users: tuple[tuple[str, int], ...] = ()
     # The volumes that have run out of bytes or inodes of their own: deployment, service, and a sentence that says so.
     full_volumes: tuple[tuple[str, str, str], ...] = ()
+    disk_files: tuple[int, ...] = ()  # the number of files of each of `disk_users`, if inodes are scarcer than bytes
+    # Memory that further containers can get, also within a limit for all of them; None: not measured
+    available_bytes: int | None = None
 
     @property
     def disk_percent(self) -> int:

@@ -70,6 +70,8 @@ class OpenProblem(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""  # see `ProblemView`, as for the next one
     concurrent: str = ""
     keeps_entry: bool = False  # with `part_of`: it causes no message, but is an entry in those that are sent
+    returns: int = 0  # how often the problem came back before it counted as solved
+    absent_s: float = 0.0  # the sum of the times before those returns
 
     @property
     def real_kind(self) -> str:

@@ -10,6 +10,7 @@ Severity: TypeAlias = Literal["error", "warning", "notice"]
 ERROR_CHECKS = frozenset(
     {"store", "store writes", "api", "restored", "agent", "routing", "firewalls", "public ports", "proxy", "server"}
 )
+VISITORS = "visitors"  # name of the check by which a node reports that it fails `/.zlayer/ready`
 DOWNTIME = "downtime"  # name of the check by which a node reports that it was off; also the kind of that problem
 
 

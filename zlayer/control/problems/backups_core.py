@@ -213,7 +213,9 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 command=f"zlayer events {standby.service}",
             )
         else:
-            yield (Good if standby.state == "streaming" else Undecided)("backup", subject)
+            yield (Good if standby.state == "streaming" and not standby.is_still_awaited else Undecided)(
+                "backup", subject
+            )
 
 
 def _describe_broken_database(standby: StandbyView) -> Problem:

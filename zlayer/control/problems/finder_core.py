@@ -8,6 +8,7 @@ import msgspec
 from zlayer.control.problems import (
     backups_core,
     certificates_core,
+    databases_core,
     jobs_core,
     nodes_core,
     paths_core,
@@ -48,6 +49,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     services_core.find_repeated_kills,
     services_core.find_failing_dns,
     nodes_core.find_full_volumes,
+    databases_core.find_exhausted_databases,
     jobs_core.find_failed_jobs,
     certificates_core.find_bad_certificates,
     backups_core.find_failed_backups,

@@ -17,6 +17,7 @@ FAILING_PATH = "failing-path"
 SLOW_PATH = "slow-path"
 RATE_LIMIT = "rate-limit"
 REMOVED_HOST = "removed-host"
+BROKEN = "failed"  # the occurrence of a disk that does not work
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -29,6 +30,7 @@ class Kind(msgspec.Struct, frozen=True):
     is_repeated: bool = True  # a message reminds of it every day
     is_immediate: bool = False  # each one is sent at once, even beyond the limit: the next one would replace it
     outage: str = ""  # what was the matter, before "from … to …" in the message of its end; gets the subject
+    solved_by_occurrence: Mapping[str, str] = {}  # in place of `solved`
 
 
 KINDS: Mapping[str, Kind] = {
@@ -65,7 +67,12 @@ KINDS: Mapping[str, Kind] = {
         "node {} reports again", "node_after_s", "node_absent_s", has_good=True, outage="{} was down or cut off"
     ),
     "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),
-    "disk": Kind("the disk of {} has enough space again", has_good=True),
+    "disk": Kind(
+        "the disk of {} has enough space again",
+        has_good=True,
+        solved_by_occurrence={BROKEN: "the disk of {} works again"},
+    ),
+    "connections": Kind("{} has free connections again", "service_after_s", "service_absent_s"),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
     "continuous": Kind("the changes of {} are uploaded again", has_good=True),
     "gap": Kind("", is_repeated=False),

@@ -5,12 +5,14 @@ from collections.abc import Iterator, Mapping
 from zlayer.base.units import format_size
 from zlayer.control.nodes.cluster_nodes_core import WRONG_CLOCK_S, describe_unreached
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
+from zlayer.control.problems.kinds_core import BROKEN, Finding, Good, Problem, Undecided
 from zlayer.model.api import ServiceDetails
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.diagnosis.former_messages_core import read_message
-from zlayer.model.machine import MachineUsage
+from zlayer.model.fencing_core import has_streaming_standby
+from zlayer.model.machine import OTHER_FILES, MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats
-from zlayer.model.problems import DOWNTIME, ERROR_CHECKS
+from zlayer.model.problems import DOWNTIME, ERROR_CHECKS, VISITORS
 
 DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
@@ -25,6 +27,7 @@ _CHECK_SUMMARIES = {
     "own copy": "{node} has a problem with its copy of the cluster's state",
     "servers' authority": "{node} has a problem with the servers' certificate authority",
     "store writes": "{node} cannot write to its store",
+    VISITORS: "{node} answers /.zlayer/ready with 503, so load balancers avoid it",
 }
 
 
@@ -65,7 +68,7 @@ def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 summary=f"the disk of {node.name} does not work",
                 cause=stats.failed_disk,
                 command=f"on {node.name}, read the kernel's log: dmesg; repair the disk, or switch the machine off",
-                occurrence="failed",
+                occurrence=BROKEN,
                 services=tuple(sorted(users.get(node.name, ()))),
             )
             continue
@@ -78,26 +81,55 @@ def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             continue
         is_full = bool(full_disk) or (machine is not None and machine.inode_percent >= NO_INODES_PERCENT)
         users = _services_by_node(status) if users is None else users
-        largest = ", ".join(f"{name} {format_size(size)}" for name, size in (machine.disk_users if machine else ()))
+        largest = _describe_users(machine) if machine is not None else ""
         yield Problem(
             kind="disk",
             subject=node.name,
             severity="error" if is_full else "warning",
             summary=_describe_disk(node.name, machine, is_full=bool(full_disk)),
             cause="; ".join(filter(None, (full_disk, largest and f"the largest users: {largest}"))),
-            command=_advise_on_disk(node.name, machine),
+            command=_advise_on_disk(node.name, machine, status),
             occurrence="full" if is_full else "",
             services=tuple(sorted(users.get(node.name, ()))) if is_full else (),
         )
 
 
-def _advise_on_disk(node: str, machine: MachineUsage | None) -> str:
+def _describe_users(machine: MachineUsage) -> str:
+    if machine.disk_files:
+        return ", ".join(f"{name} {files:,} files" for name, files in _list_users(machine))
+    return ", ".join(f"{name} {format_size(size)}" for name, size in machine.disk_users)
+
+
+def _list_users(machine: MachineUsage) -> list[tuple[str, int]]:
+    """Return the disk's largest users with their bytes, or with their files if inodes are scarcer."""
+    if machine.disk_files:
+        return [(name, files) for (name, _), files in zip(machine.disk_users, machine.disk_files, strict=False)]
+    return list(machine.disk_users)
+
+
+def _advise_on_disk(node: str, machine: MachineUsage | None, status: ClusterStatus) -> str:
     """zlayer removes unused images itself, so a service that uses nearly as much is the better place to begin."""
-    users = machine.disk_users if machine is not None else ()
-    large = (name for name, size in users if size >= users[0][1] * NEARLY_LARGEST and "/" in name)
-    if largest := next(large, ""):
-        return f"delete files of {largest}; `zlayer restart {largest}` deletes those outside its volumes"
+    users = _list_users(machine) if machine is not None else []
+    large = [name for name, amount in users if amount >= users[0][1] * NEARLY_LARGEST]
+    services = [name for name in large if "/" in name]
+    if app := next((name for name in services if not _is_database(status, name)), ""):
+        return f"delete files of {app}; `zlayer restart {app}` deletes those outside its volumes"
+    lacks_inodes = machine is not None and machine.inode_percent > machine.disk_percent
+    if lacks_inodes and (not large or large[0] == OTHER_FILES):
+        return f"on {node}, find the folders with the most files: du --inodes -x / | sort -n | tail"
+    if services and services[0] == large[0]:
+        return f"enlarge the disk, or remove data with the client of {services[0]}: zlayer db shell {services[0]}"
     return f"zlayer images prune --node {node}"
+
+
+def _is_database(status: ClusterStatus, name: str) -> bool:
+    """Return whether deleting files of DEPLOYMENT/SERVICE would destroy a database, also a standby or a copy."""
+    deployment, _, service = name.partition("/")
+    observed = status.records.get(deployment)
+    spec = observed.record.spec.services.get(service) if observed is not None else None
+    return spec is not None and (
+        has_streaming_standby(spec) or bool(spec.follows) or find_place(spec).engine is not None
+    )
 
 
 def _describe_disk(node: str, machine: MachineUsage | None, *, is_full: bool) -> str:
@@ -111,13 +143,16 @@ def find_full_volumes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     for stats in status.stats.values():
         for deployment, service, text in stats.machine.full_volumes if stats.machine is not None else ():
             name = f"{deployment}/{service}"
+            advice = "delete files in the volume, or raise its `size`"
+            if _is_database(status, name):
+                advice = "raise its `size`, or enlarge its disk"
             yield Problem(
                 kind="volume",
                 subject=name,
                 severity="error",
                 summary=f"a volume of {name} is full",
                 cause=text,
-                command="delete files in the volume, or raise its `size`",
+                command=advice,
                 deployment=deployment,
                 services=(name,),
             )

@@ -46,7 +46,7 @@ from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.health.first_request import recall_answers
 from zlayer.node.agent.image_collector import ImageCollector
-from zlayer.node.agent.machine_meter import MachineMeter
+from zlayer.node.agent.machine_meter import MachineMeter, list_memory_groups
 from zlayer.node.agent.network.dns import NodeDns
 from zlayer.node.agent.network.endpoint_logins import EndpointLogins
 from zlayer.node.agent.network.isolation import Isolation
@@ -127,7 +127,7 @@ class Agent:
         self._singleton_changed = Wakeup()
         self._replicas: dict[AllocationId, Replica] = {}
         self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
-        self.machine = MachineMeter(paths.data, clock)
+        self.machine = MachineMeter(paths.data, clock, groups=list_memory_groups(config.instance))
         self._stats = StatsReporter(
             node,
             upstream,
@@ -272,15 +272,18 @@ class Agent:
         return self._fence.is_closed(service, allocation)
 
     def _can_serve(self) -> bool:
-        """Return False while the node arrives, is cut off from what its sites need, or has fenced a database: its apps
-        may not reach the successor."""
-        if self._stats.is_arriving() or self.isolation.is_useless:
-            return False
-        assignments = (replica.state.assignment for replica in self._replicas.values())
-        databases = (one for one in assignments if has_streaming_standby(one.service))
-        return not any(
-            one.allocation.desired == "running" and self.is_fenced(one.service, one.allocation.id) for one in databases
-        )
+        return not (self._stats.is_arriving() or self.why_avoided)
+
+    @property
+    def why_avoided(self) -> str:
+        """Why the node itself turns visitors away by `/.zlayer/ready`; empty: it does not. After it has fenced a
+        database, its apps may not reach the successor."""
+        for assignment in (replica.state.assignment for replica in self._replicas.values()):
+            service, allocation = assignment.service, assignment.allocation
+            is_database = has_streaming_standby(service) and allocation.desired == "running"
+            if is_database and self.is_fenced(service, allocation.id):
+                return f"it has stopped {allocation.deployment}/{service.name}, because no server answers"
+        return self.isolation.why_useless
 
     def note_arrival(self) -> None:
         """Tell the servers and load balancers at once that the node reaches the other nodes."""

@@ -6,6 +6,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.disk_space import DiskSpace, read_disk_space
@@ -14,6 +15,7 @@ from zlayer.base.paths import Paths
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import Volume
 from zlayer.model.ids import container_id
+from zlayer.model.machine import OTHER_FILES
 from zlayer.model.storage.host_folders import data_folders
 from zlayer.node.agent.container.host_access import volume_folder
 from zlayer.node.agent.data.volume_files import walk_volume
@@ -27,8 +29,15 @@ MEASURE_S = 5.0  # a user that is not measured by then counts with what was foun
 MEASURE_EVERY_S = 3600.0  # or as soon as the disk's usage has changed by CHANGE_PERCENT
 CHANGE_PERCENT = 2
 SHOWN_USERS = 3
-OTHERS = "other files"
 _TURN_ENTRIES = 500
+
+
+class DiskUser(NamedTuple):
+    """A service, or a kind of files, and what it uses of a disk."""
+
+    name: str
+    size_bytes: int
+    files: int
 
 
 class DiskSurvey:
@@ -54,9 +63,11 @@ class DiskSurvey:
         space, now, replicas = read_disk_space(self._paths.data), self._clock.now(), self._replicas()
         percent = max(space.byte_percent, space.inode_percent)
         if percent < NEARLY_FULL_PERCENT:
-            self._meter.disk_users, self._measured_percent = (), 0
+            self._meter.disk_users, self._meter.disk_files, self._measured_percent = (), (), 0
         elif abs(percent - self._measured_percent) >= CHANGE_PERCENT or now > self._measured_at + MEASURE_EVERY_S:
-            self._meter.disk_users = await run_in_volume_thread(self._find_users, replicas, space)
+            users = await run_in_volume_thread(self._find_users, replicas, space)
+            self._meter.disk_users = tuple((user.name, user.size_bytes) for user in users)
+            self._meter.disk_files = tuple(user.files for user in users) if _lacks_inodes(space) else ()
             self._measured_at, self._measured_percent = now, percent
         with_data = [state for state in replicas if state.phase != "stopped" or _is_wanted(state)]
         with_data = [state for state in with_data if state.assignment.service.volumes]
@@ -88,7 +99,7 @@ class DiskSurvey:
                         check_file_server(folder, mounts)
                         yield state, volume, folder
 
-    def _find_users(self, replicas: Sequence[ReplicaState], space: DiskSpace) -> tuple[tuple[str, int], ...]:
+    def _find_users(self, replicas: Sequence[ReplicaState], space: DiskSpace) -> list[DiskUser]:
         paths, states, owners = self._paths, self._states, dict[Path, str]()
         for state in replicas:
             allocation = state.assignment.allocation
@@ -106,11 +117,11 @@ class DiskSurvey:
         owners |= {place: "logs" for place in paths.logs.glob("*") if place not in used}
         owners |= dict.fromkeys((paths.content, paths.layers), "images") | {paths.builds: "builds"}
         owners |= dict.fromkeys((paths.backups, paths.backup_cache, paths.backup_staging), "backups")
-        return find_largest_users(owners, paths.data.stat().st_dev, space)
+        return measure_largest_users(owners, paths.data.stat().st_dev, space)
 
 
-def find_largest_users(owners: Mapping[Path, str], device: int, space: DiskSpace) -> tuple[tuple[str, int], ...]:
-    """Return the largest users of a disk with their bytes; by their number of files if the inodes are scarcer.
+def measure_largest_users(owners: Mapping[Path, str], device: int, space: DiskSpace) -> list[DiskUser]:
+    """Return the largest users of a disk; by their number of files if the inodes are scarcer.
 
     `owners`: the user of each file or folder. These are walked in turns, so that a large one cannot hide the others.
     """
@@ -125,11 +136,15 @@ def find_largest_users(owners: Mapping[Path, str], device: int, space: DiskSpace
         if len(found) == _TURN_ENTRIES:
             walks.append((name, walk))
     if not walks:
-        files[OTHERS] = space.total_inodes - space.free_inodes - sum(files.values())
-        sizes[OTHERS] = max(0, space.used_bytes - sum(sizes.values()))
-    amounts = files if space.inode_percent > space.byte_percent else sizes
+        files[OTHER_FILES] = space.total_inodes - space.free_inodes - sum(files.values())
+        sizes[OTHER_FILES] = max(0, space.used_bytes - sum(sizes.values()))
+    amounts = files if _lacks_inodes(space) else sizes
     largest = sorted((name for name in amounts if amounts[name] > 0), key=lambda name: -amounts[name])
-    return tuple((name, sizes[name]) for name in largest[:SHOWN_USERS])
+    return [DiskUser(name, sizes[name], files[name]) for name in largest[:SHOWN_USERS]]
+
+
+def _lacks_inodes(space: DiskSpace) -> bool:
+    return space.inode_percent > space.byte_percent
 
 
 def _walk_sizes(place: Path, device: int) -> Iterator[int]:

@@ -1,9 +1,11 @@
 """Measures what all programs use on this machine."""
 
+import contextlib
 import logging
 import math
 import os
 import re
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -13,6 +15,7 @@ from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import read_small_file
 from zlayer.base.metrics import gauge
 from zlayer.model.machine import MachineUsage
+from zlayer.node.runtime.cgroups.cgroups import parse_hierarchies
 
 log = logging.getLogger(__name__)
 
@@ -24,6 +27,9 @@ _IDLE, _IOWAIT, _GUEST = (
     8,
 )  # columns of a processor in /proc/stat; the time of guests is in the first columns, too
 _MEMORY_LINE = re.compile(r"(MemTotal|MemAvailable): +(\d+)")
+# Limit, usage, and the prefix of the lines in memory.stat that include subgroups: cgroup v2, then v1
+_MEMORY_FILES = (("memory.max", "memory.current", ""), ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"))
+_NO_LIMIT_BYTES = 1 << 62  # cgroup v1 shows nearly 2**63 for that
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 _CPU = gauge("zlayer_node_cpu_cores", "Cores that all programs on the machine use")
@@ -50,12 +56,14 @@ class _CpuTime(msgspec.Struct, frozen=True):
 class MachineMeter:
     """Samples this machine when the node sends a report."""
 
-    def __init__(self, folder: Path, clock: Clock, proc: Path = Path("/proc")) -> None:
-        """`folder` holds the node's data. `proc`: see proc(5)."""
+    def __init__(self, folder: Path, clock: Clock, proc: Path = Path("/proc"), groups: Sequence[Path] = ()) -> None:
+        """`folder` holds the node's data. `proc`: see proc(5). `groups`: see `list_memory_groups`."""
+        self._groups = groups
         self._folder = folder
         self._clock = clock
         self._stat, self._meminfo = proc / "stat", proc / "meminfo"
-        self.disk_users: tuple[tuple[str, int], ...] = ()  # these two are set by DiskSurvey, and have no history
+        self.disk_users: tuple[tuple[str, int], ...] = ()  # these three are set by DiskSurvey, and have no history
+        self.disk_files: tuple[int, ...] = ()
         self.full_volumes: tuple[tuple[str, str, str], ...] = ()
         self._last: _CpuTime | None = None
         self._last_averaged: _CpuTime | None = None
@@ -90,6 +98,7 @@ class MachineMeter:
             memory_bytes=memory_bytes,
             disk_bytes=disk.used_bytes,
             disk_total_bytes=disk.total_bytes,
+            available_bytes=find_free_memory(memory_total_bytes - memory_bytes, self._groups),
             inode_percent=disk.inode_percent,
             reboot_needed_since=read_reboot_need(REBOOT_MARK, self._usage.reboot_needed_since if self._usage else 0.0),
         )
@@ -100,7 +109,9 @@ class MachineMeter:
         _MEMORY_CAPACITY.set(memory_total_bytes)
         _DISK.set(usage.disk_bytes)
         _DISK_CAPACITY.set(usage.disk_total_bytes)
-        return msgspec.structs.replace(usage, disk_users=self.disk_users, full_volumes=self.full_volumes)
+        return msgspec.structs.replace(
+            usage, disk_users=self.disk_users, disk_files=self.disk_files, full_volumes=self.full_volumes
+        )
 
 
 def read_reboot_need(mark: Path, since: float) -> float:
@@ -125,3 +136,26 @@ def read_memory(meminfo: str) -> tuple[int, int]:
     once, such as its file cache, is not used. Raises LookupError, ValueError."""
     kib = {name: int(value) for name, value in _MEMORY_LINE.findall(meminfo)}
     return (kib["MemTotal"] - kib["MemAvailable"]) * 1024, kib["MemTotal"] * 1024
+
+
+def list_memory_groups(instance: str) -> tuple[Path, ...]:
+    """Return the control groups whose limit of memory applies to all containers of the instance."""
+    hierarchies = parse_hierarchies(Path("/proc/self/mountinfo").read_text())
+    root = hierarchies.controllers.get("memory") or hierarchies.unified
+    return (root, root / instance) if root else ()
+
+
+def find_free_memory(machine_bytes: int, groups: Iterable[Path]) -> int:
+    """Return the least that the machine and these control groups have free. The file cache counts as free."""
+    free = [machine_bytes]
+    for group in groups:
+        for limit, usage, prefix in _MEMORY_FILES:
+            with contextlib.suppress(OSError, ValueError):  # the other version, or the limit is `max`
+                limit_bytes = int(read_small_file(group / limit))
+                if limit_bytes >= _NO_LIMIT_BYTES:
+                    continue
+                unused_bytes = limit_bytes - int(read_small_file(group / usage))
+                stat = read_small_file(group / "memory.stat").decode()
+                cached = re.findall(rf"^{prefix}(?:in)?active_file (\d+)$", stat, re.MULTILINE)
+                free.append(max(0, unused_bytes + sum(map(int, cached))))
+    return min(free)

@@ -3,20 +3,16 @@
 import asyncio
 import contextlib
 import re
-from collections.abc import Collection, Iterable
-from pathlib import Path
+from collections.abc import Collection
 
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import read_small_file
 from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, ZlayerError
-from zlayer.node.agent.machine_meter import read_memory
+from zlayer.node.agent.machine_meter import find_free_memory, list_memory_groups, read_memory
 from zlayer.node.runtime import Runtime
-from zlayer.node.runtime.cgroups.cgroups import parse_hierarchies
 
 _OOM_KILLS = re.compile(rb"^oom_kill (\d+)$", re.MULTILINE)
-# Limit, usage, and the prefix of the lines in memory.stat that include subgroups: cgroup v2, then v1
-_MEMORY_FILES = (("memory.max", "memory.current", ""), ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"))
 
 
 class NodeRoom:
@@ -59,19 +55,4 @@ class NodeRoom:
 
     def _read_free_memory(self) -> int:
         used_bytes, total_bytes = read_memory(read_small_file("/proc/meminfo").decode())
-        hierarchies = parse_hierarchies(Path("/proc/self/mountinfo").read_text())
-        root = hierarchies.controllers.get("memory") or hierarchies.unified
-        return find_free_memory(total_bytes - used_bytes, (root, root / self._instance) if root else ())
-
-
-def find_free_memory(machine_bytes: int, groups: Iterable[Path]) -> int:
-    """Return the least that the machine and these control groups have free. The file cache counts as free."""
-    free = [machine_bytes]
-    for group in groups:
-        for limit, usage, prefix in _MEMORY_FILES:
-            with contextlib.suppress(OSError, ValueError):  # the other version, or the limit is `max`
-                unused_bytes = int(read_small_file(group / limit)) - int(read_small_file(group / usage))
-                stat = read_small_file(group / "memory.stat").decode()
-                cached = re.findall(rf"^{prefix}(?:in)?active_file (\d+)$", stat, re.MULTILINE)
-                free.append(max(0, unused_bytes + sum(map(int, cached))))
-    return min(free)
+        return find_free_memory(total_bytes - used_bytes, list_memory_groups(self._instance))

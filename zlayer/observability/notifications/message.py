@@ -10,6 +10,7 @@ import msgspec
 from zlayer.base.redact import without_controls
 from zlayer.base.units import format_duration
 from zlayer.control.problems.kinds_core import kind_of
+from zlayer.model.notices import OpenProblem
 from zlayer.model.problems import Severity, name_cause_first
 from zlayer.observability.notifications.notices_core import News, Problems, affected_services
 
@@ -82,7 +83,7 @@ def create_message(
             "There were many messages within an hour: all but new errors are collected for up to an hour."
         )
     return Message(
-        title=_without_mentions(_title(notes)),
+        title=_without_mentions(_title(notes, problems)),
         text=_without_mentions("\n\n".join(paragraphs)) + f"\n\nSent by {node}",
         kind="info" if notes[0].severity == "notice" else "success" if notes[0].state == "resolved" else "failure",
         node=node,
@@ -122,13 +123,13 @@ def _describe(news: News, problems: Problems) -> ProblemNote:
     )
 
 
-def _title(notes: Sequence[ProblemNote]) -> str:
+def _title(notes: Sequence[ProblemNote], problems: Problems) -> str:
     if notes[0].severity == "notice":
         return notes[0].summary if len(notes) == 1 else f"{len(notes)} updates"
     notes = [note for note in notes if note.severity != "notice"]
     present = [note for note in notes if note.state != "resolved"]
     if not present:
-        return _solution(notes[0]) if len(notes) == 1 else f"{len(notes)} problems are solved"
+        return _solution(problems[notes[0].id]) if len(notes) == 1 else f"{len(notes)} problems are solved"
     if len(present) == 1:
         title = f"{'Still: ' if present[0].state == 'open' else ''}{present[0].headline}"
     else:
@@ -138,7 +139,7 @@ def _title(notes: Sequence[ProblemNote]) -> str:
 
 def _render(note: ProblemNote, entries: Sequence[ProblemNote], problems: Problems, now: float) -> str:
     if note.resolved_at is not None:
-        return _render_solved(note, note.resolved_at)
+        return _render_solved(note, problems[note.id], note.resolved_at)
     is_old = now - note.since >= 60 and note.severity != "notice"
     lines = [f"{note.headline}, for {format_duration(now - note.since)}" if is_old else note.headline]
     if note.cause:
@@ -159,13 +160,17 @@ def _render(note: ProblemNote, entries: Sequence[ProblemNote], problems: Problem
     return "\n".join(lines)
 
 
-def _render_solved(note: ProblemNote, resolved_at: float) -> str:
+def _render_solved(note: ProblemNote, problem: OpenProblem, resolved_at: float) -> str:
     """The message may arrive minutes later, even during the next outage, so it has the times."""
-    lines = [f"{_solution(note)}, after {format_duration(resolved_at - note.since)}"]
+    lines = [f"{_solution(problem)}, after {format_duration(resolved_at - note.since)}"]
     if outage := kind_of(note.kind).outage:
         start, end = (datetime.fromtimestamp(at, UTC) for at in (note.since, resolved_at))
         end_format = "%H:%M:%S" if start.date() == end.date() else "%Y-%m-%d %H:%M:%S"
-        lines.append(f"{outage.format(note.subject)} from {start:%Y-%m-%d %H:%M:%S} to {end:{end_format}} UTC")
+        span = f"from {start:%Y-%m-%d %H:%M:%S} to {end:{end_format}} UTC"
+        if problem.returns:
+            total = format_duration(max(0.0, resolved_at - note.since - problem.absent_s))
+            span = f"{problem.returns + 1} times {span}, for {total} in all"
+        lines.append(f"{outage.format(note.subject)} {span}")
         if note.concurrent:
             lines.append(f"At the same time: {note.concurrent}")
         if note.cause:
@@ -173,8 +178,11 @@ def _render_solved(note: ProblemNote, resolved_at: float) -> str:
     return "\n".join(lines)
 
 
-def _solution(note: ProblemNote) -> str:
-    return f"{note.subject} was stopped or removed" if note.is_gone else kind_of(note.kind).solved.format(note.subject)
+def _solution(problem: OpenProblem) -> str:
+    if problem.is_gone:
+        return f"{problem.subject} was stopped or removed"
+    kind = kind_of(problem.real_kind)
+    return kind.solved_by_occurrence.get(problem.occurrence, kind.solved).format(problem.subject)
 
 
 def _join_names(names: Sequence[str], count: int) -> str:

@@ -88,7 +88,7 @@ def _update_present(before: OpenProblem | None, problem: Problem, now: float, li
     is_known = before is not None and before.occurrence == problem.occurrence
     if before is not None and is_known and before.resolved_at is None:
         services = tuple(sorted({*before.services, *problem.services}))  # a lost node's services move to other nodes
-        after = msgspec.structs.replace(before, services=services, absent_since=None)
+        after = msgspec.structs.replace(before, services=services, absent_since=None, **_count_return(before, now))
         if problem.is_due and now < before.due_at and not before.part_of:
             after = msgspec.structs.replace(after, due_at=now)
         is_told = any(last.at >= after.due_at for last in before.notified.values())
@@ -103,7 +103,7 @@ def _update_present(before: OpenProblem | None, problem: Problem, now: float, li
     # Solved meanwhile, but no target knows of it yet: the message that is due must not get lost
     is_unreported = before is not None and not before.notified and not before.part_of and before.due_at <= now
     due_at = now if problem.is_due else since + _delay_s(problem.kind, limits)
-    return OpenProblem(
+    opened = OpenProblem(
         kind=_STORED_KINDS.get(problem.kind, "service" if problem.deployment else "node"),
         later_kind="" if problem.kind in _STORED_KINDS else problem.kind,
         severity=problem.severity,
@@ -119,6 +119,14 @@ def _update_present(before: OpenProblem | None, problem: Problem, now: float, li
         due_at=before.due_at if before is not None and is_unreported else due_at,
         notified=before.notified if before is not None else {},
     )
+    return msgspec.structs.replace(opened, **_count_return(before, now)) if before and is_unreported else opened
+
+
+def _count_return(before: OpenProblem, now: float) -> dict[str, float]:
+    """Return the counters of a problem that is present now, and may have been absent."""
+    if before.absent_since is None:
+        return {"returns": before.returns, "absent_s": before.absent_s}
+    return {"returns": before.returns + 1, "absent_s": before.absent_s + max(0.0, now - before.absent_since)}
 
 
 def _update_absent(before: OpenProblem, now: float, limits: NoticeLimits, *, is_gone: bool) -> OpenProblem | None:

@@ -392,3 +392,35 @@ def test_a_run_of_a_revision_that_was_taken_back_is_named(restores, is_listed) -
     run = RunRecord(deployment="shop", service="web", run=4, revision=2, trigger="deploy", state="running")
     observed = changed(observed, record=changed(observed.record, restores=restores), runs={"web": [run]})
     assert ("run/shop/web/4" in find(records={"shop": observed}).problems) == is_listed
+
+
+def database_records() -> dict[str, ObservedDeployment]:
+    (observed,) = records().values()
+    database = Service(name="db", image=ImageSpec(name="postgres:17"))
+    spec = changed(observed.record.spec, services={**observed.record.spec.services, "db": database})
+    return {"shop": changed(observed, record=changed(observed.record, spec=spec))}
+
+
+def test_exhausted_inodes_are_explained_by_numbers_of_files() -> None:
+    users = {"disk_users": (("other files", 2**20), ("shop/db", 2**30)), "disk_files": (950_000, 1_200)}
+    machine = MachineUsage(memory_bytes=0, disk_bytes=10, disk_total_bytes=100, inode_percent=100, **users)
+    problem = find(SERVING, **reported(machine=machine), records=database_records()).problems["disk/db1"]
+    assert problem.cause == "the largest users: other files 950,000 files, shop/db 1,200 files"
+    assert "du --inodes" in problem.command
+
+
+@pytest.mark.parametrize("inode_percent", [0, 100])
+def test_no_advice_suggests_deleting_the_files_of_a_database(inode_percent: int) -> None:
+    found = {"disk_users": (("shop/db", 2**30),), "full_volumes": (("shop", "db", "the volume data is full"),)}
+    machine = MachineUsage(memory_bytes=0, disk_bytes=95, disk_total_bytes=100, inode_percent=inode_percent, **found)
+    problems = find(SERVING, **reported(machine=machine), records=database_records()).problems
+    assert [key for key in ("disk/db1", "volume/shop/db") if "delete" in problems[key].command] == []
+
+
+def test_a_node_that_turns_visitors_away_is_named_with_its_reason() -> None:
+    check = NodeCheck("visitors", "it reaches no other node; try: zlayer node ls")
+    problem = find(SERVING, **reported(checks=(check,))).problems["check/db1/visitors"]
+    assert (problem.summary.partition(",")[0], problem.cause) == (
+        "db1 answers /.zlayer/ready with 503",
+        "it reaches no other node",
+    )

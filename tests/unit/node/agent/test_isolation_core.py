@@ -3,11 +3,13 @@
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from zlayer.config import SpecLimits
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.deployment import Timeouts
 from zlayer.model.edge.routing import Listener, Route, Routing
+from zlayer.node.agent.network.isolation import Isolation
 from zlayer.node.agent.network.isolation_core import can_leave_visitors_to_workers, serves_no_site
 from zlayer.spec import parse
 
@@ -61,3 +63,45 @@ def test_only_a_single_server_with_a_working_node_beside_it_judges_its_own_disk(
     links = [f"{host}:3670" for host in servers.split()]
     orders = SimpleNamespace(peers=peers, servers=links, drained=drained.split(), silent=silent.split())
     assert can_leave_visitors_to_workers(orders) == can_leave
+
+
+@pytest.mark.parametrize(
+    ("can_wake", "failing", "is_useless"), [(True, "", False), (False, "", True), (True, "web", True)]
+)
+def test_a_stopped_site_counts_as_served_if_a_request_would_wake_it(can_wake, failing, is_useless) -> None:
+    public = listener("web", internal=False)
+    stopped = replace(public, routes=(replace(public.routes[0], holds=True),))
+    routing = Routing(revision=1, listeners=(stopped,))
+    assert serves_no_site(routing, (), {("shop", failing)}, can_wake=can_wake) == is_useless
+
+
+async def test_failed_requests_are_forgotten_when_a_replica_of_their_deployment_becomes_ready() -> None:
+    def ready(service: str) -> SimpleNamespace:
+        status = SimpleNamespace(is_ready=True, healthy_since=1.0)
+        return SimpleNamespace(state=SimpleNamespace(assignment=replica(service)), status=lambda: status)
+
+    async def pass_time(seconds_s: float) -> None:
+        now[0] += seconds_s
+
+    async def check_for(seconds_s: int) -> set[bool]:
+        verdicts = []
+        for _ in range(seconds_s // 5):
+            await isolation.turn()
+            verdicts.append(isolation.is_useless)
+        return set(verdicts)
+
+    async def reaches_none() -> bool:
+        return False
+
+    now, replicas, failing = [1000.0], {"web": ready("web")}, [SimpleNamespace(deployment="Shop", service="web")]
+    clock, stats = SimpleNamespace(now=lambda: now[0], sleep=pass_time), SimpleNamespace(read_failing=lambda: failing)
+    isolation = Isolation(replicas, clock, SimpleNamespace(silent_s=0.0), stats)
+    routing = Routing(revision=1, listeners=(listener("web", internal=False),))
+    isolation.orders = SimpleNamespace(routing=routing, peers=[SimpleNamespace(node="b")], silent={"b"})
+    isolation.reaches_any_node = reaches_none
+    await check_for(30)
+    assert isolation.is_useless
+    replicas["db"] = ready("db")
+    assert await check_for(60) == {False}  # the proxy still reports the earlier failures
+    await check_for(30)
+    assert isolation.is_useless

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from zlayer.base.disk_space import DiskSpace
-from zlayer.node.agent.disk_survey import find_largest_users
-from zlayer.node.agent.node_room import find_free_memory
+from zlayer.node.agent.disk_survey import measure_largest_users
+from zlayer.node.agent.machine_meter import find_free_memory
 
 V1 = {
     "memory.limit_in_bytes": "700",
@@ -31,5 +31,5 @@ def test_the_largest_user_has_most_of_what_is_scarce(tmp_path: Path, free_inodes
         (tmp_path / "web" / str(number)).touch()
     owners = {tmp_path / "db": "shop/db", tmp_path / "web": "shop/web", tmp_path / "missing": "images"}
     space = DiskSpace(total_bytes=1_100_000, free_bytes=100_000, total_inodes=100, free_inodes=free_inodes)
-    users = find_largest_users(owners, tmp_path.stat().st_dev, space)
-    assert (users[0][0], {name for name, _ in users}) == (first, {"shop/db", "shop/web", "other files"})
+    users = measure_largest_users(owners, tmp_path.stat().st_dev, space)
+    assert (users[0][0], {user.name for user in users}) == (first, {"shop/db", "shop/web", "other files"})

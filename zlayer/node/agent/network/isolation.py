@@ -16,6 +16,9 @@ SERVERS_SILENT_S = 10.0
 UNANSWERED_CHECKS = 3  # in a row
 # A node that visitors avoid gets no requests that could show its recovery, so it tries again after this time
 FAILURE_KEPT_S = 300.0
+FAILURE_WINDOW_S = 75.0  # requests that have failed are reported for a minute, and counted at intervals
+CUT_OFF = "it reaches no other node, and none of its sites works without them"
+BROKEN_SERVER = "its disk does not work"
 
 
 async def _reaches_any() -> bool:
@@ -43,21 +46,49 @@ class Isolation:
         self._failed_at: dict[ServiceKey, float] = {}
         self.orders: NodeOrders | None = None
         self.reaches_any_node: Callable[[], Awaitable[bool]] = _reaches_any
-        self.is_useless = False  # visitors should use other nodes
+        self._ready: set[tuple[AllocationId, float | None]] | None = None  # with their start of health; None: not noted
+        self._forgiven_until: dict[str, float] = {}  # by deployment
+        self.why_useless = ""  # why visitors should use other nodes; empty: they need not
+
+    @property
+    def is_useless(self) -> bool:
+        """Whether visitors should use other nodes."""
+        return bool(self.why_useless)
 
     async def turn(self) -> None:
         """Wait, and check once. Raises OSError."""
         await self._clock.sleep(round_to_second(CHECK_S))
         orders, now = self.orders, self._clock.now()
         if orders is None or not self._may_be_cut_off(orders) or await self.reaches_any_node():
-            self._unanswered, self._failed_at = 0, {}
-            self.is_useless = orders is not None and await self._is_broken_server(orders)
+            self._unanswered, self._failed_at, self._ready, self._forgiven_until = 0, {}, None, {}
+            self.why_useless = BROKEN_SERVER if orders is not None and await self._is_broken_server(orders) else ""
             return
         self._unanswered += 1
+        ready = {key: replica for key, replica in self._replicas.items() if replica.status().is_ready}
+        self._note_ready(ready, now)
+        assignments = [replica.state.assignment for replica in ready.values()]
+        can_wake = self._servers.silent_s < SERVERS_SILENT_S
+        serves_none = serves_no_site(orders.routing, assignments, self._list_failing(now), can_wake=can_wake)
+        self.why_useless = CUT_OFF if self._unanswered >= UNANSWERED_CHECKS and serves_none else ""
+
+    def _note_ready(self, ready: Mapping[AllocationId, Replica], now: float) -> None:
+        """Forget the failed requests of a deployment of which a replica has become ready: they may have lacked it."""
+        before = self._ready
+        self._ready = {(key, replica.status().healthy_since) for key, replica in ready.items()}
+        if before is None:
+            return
+        for key, _ in self._ready - before:
+            deployment = ready[key].state.assignment.allocation.deployment.lower()
+            self._forgiven_until[deployment] = now + FAILURE_WINDOW_S
+
+    def _list_failing(self, now: float) -> set[ServiceKey]:
         self._failed_at |= {(one.deployment.lower(), one.service): now for one in self._stats.read_failing() or ()}
-        failing = {key for key, at in self._failed_at.items() if now < at + FAILURE_KEPT_S}
-        ready = [replica.state.assignment for replica in self._replicas.values() if replica.status().is_ready]
-        self.is_useless = self._unanswered >= UNANSWERED_CHECKS and serves_no_site(orders.routing, ready, failing)
+        self._failed_at = {
+            key: at
+            for key, at in self._failed_at.items()
+            if self._forgiven_until.get(key[0], 0.0) < at and now < at + FAILURE_KEPT_S
+        }
+        return set(self._failed_at)
 
     async def _is_broken_server(self, orders: NodeOrders) -> bool:
         """The store is on the broken disk, so the only server cannot record that the cluster should avoid it."""
