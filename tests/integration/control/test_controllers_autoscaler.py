@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from zlayer.base.clock import ManualClock, SteadyClock
 from zlayer.config import Config
@@ -15,6 +16,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import AdaptiveScale, Deployment, Endpoint, ImageSpec, Resources, Service, Targets
 from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.machine import MachineUsage
 from zlayer.model.node import AllocationUsage, NodeRecord, NodeStats
 from zlayer.model.records import ScaleRecord
 from zlayer.store import SqliteStore, Tables, WatchCache
@@ -41,6 +43,7 @@ class Scaled:
         self.decisions = Decisions(store, self.tables, self.clock, CONFIG.rollout, CONFIG.store)
         self.autoscaler = Autoscaler(self.tables, self.cache, self.clock, CONFIG)
         self._ready_at: list[float] = []
+        self.memory: dict[str, object] = {}  # further fields of the node's reports
 
     async def serve(self, count: int) -> None:
         """Write records of `count` healthy replicas."""
@@ -63,7 +66,7 @@ class Scaled:
             now = self.clock.now()
             counts = (AllocationTraffic(AllocationId("a1"), 1, rps=rps or 0.0),)
             traffic = Traffic(at=now, generation=1, over_s=3.0, allocations=counts) if rps is not None else None
-            await self.tables.stats.put(NODE, NodeStats(node=NODE, at=now, traffic=traffic))
+            await self.tables.stats.put(NODE, NodeStats(node=NODE, at=now, traffic=traffic, **self.memory))
             await self.settle()
             await self.autoscaler.run_once()
 
@@ -208,3 +211,21 @@ async def test_a_new_replica_that_is_busy_from_its_start_is_not_removed(tmp_path
         await shop.admission.scale("shop", "web", 3)
         await shop.run_with_cpu(100, lambda number, _: 0 if number == 1 else 100)
         assert shop.live.wanted == 3
+
+
+@pytest.mark.parametrize(
+    ("available_mib", "used_mib", "wanted"), [(300, 80, 3), (100, 80, 1), (None, 80, 9), (9, 0, 9)]
+)
+async def test_no_replica_is_added_that_the_available_memory_cannot_hold(
+    tmp_path: Path, available_mib: int | None, used_mib: int, wanted: int
+) -> None:
+    async with scaled(tmp_path) as shop:
+        await shop.serve(1)
+        available_bytes = available_mib and available_mib << 20
+        shop.memory = {
+            "machine": MachineUsage(memory_bytes=0, disk_bytes=0, disk_total_bytes=0, available_bytes=available_bytes),
+            "usage": (AllocationUsage(id=AllocationId("a1"), cpu_millicores=0, memory_bytes=used_mib << 20),),
+        }
+        await shop.run(120, rps=900.0)
+        limits = [event for event in await shop.decisions.list("shop") if event.kind == "scale-limit"]
+        assert (shop.live.wanted, len(limits)) == (wanted, int(wanted < 9))

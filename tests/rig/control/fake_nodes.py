@@ -36,7 +36,8 @@ from zlayer.model.deployment import (
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import KNOWN
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.machine import MachineUsage
+from zlayer.model.node import AllocationUsage, NodeRecord, NodeStats
 from zlayer.model.orders import NodeOrders
 from zlayer.store import SqliteStore, Tables, WatchCache
 
@@ -64,6 +65,8 @@ class FakeNode:
         self.least_routed: int | None = None
         self.is_hanging = False  # the data plane hangs and applies no new routing
         self.traffic: Traffic | None = None
+        self.memory_bytes: int | None = None  # available to all containers; None: it is not measured
+        self.replica_bytes = 0  # that each running replica uses
 
     @property
     def record(self) -> NodeRecord:
@@ -171,6 +174,11 @@ class FakeNode:
         if self.is_hanging:
             revision = self._reported[0]
         self._reported = (revision, draining)
+        replicas = [key for key, status in self.known.items() if status.phase == "running" and self.replica_bytes]
+        machine = None
+        if self.memory_bytes is not None:
+            available_bytes = self.memory_bytes - len(replicas) * self.replica_bytes
+            machine = MachineUsage(memory_bytes=0, disk_bytes=0, disk_total_bytes=0, available_bytes=available_bytes)
         await self.upstream.report_stats(
             NodeStats(
                 node=self.id,
@@ -178,6 +186,10 @@ class FakeNode:
                 routing_revision=revision,
                 draining_open=draining,
                 traffic=self.traffic,
+                machine=machine,
+                usage=tuple(
+                    AllocationUsage(id=key, cpu_millicores=0, memory_bytes=self.replica_bytes) for key in replicas
+                ),
             )
         )
 

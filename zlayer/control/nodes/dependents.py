@@ -3,15 +3,12 @@
 import asyncio
 import contextlib
 import socket
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Set
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
 from zlayer.control.changes import StoredState
 from zlayer.control.nodes.dependents_core import ClusterFacts, HostFacts, ServiceFacts
-from zlayer.control.scheduler.node_index_core import NodeIndex
-from zlayer.control.scheduler.occupancy import Occupancy
-from zlayer.control.scheduler.placement_core import PendingReplica, place_on
+from zlayer.control.nodes.room_after_loss import RoomAfterLoss
 from zlayer.model.allocation import AllocationView
 from zlayer.model.cluster_api import ClusterView
 from zlayer.model.deployment import Deployment
@@ -70,6 +67,7 @@ def read_facts(stored: StoredState, servers: ClusterView, resolved: Mapping[str,
         for one in own.volumes
     }
     idle = mounted - {(one.deployment.lower(), volume.name) for one in services for volume in one.spec.volumes}
+    room = RoomAfterLoss(stored)
     return ClusterFacts(
         nodes=nodes,
         servers=servers,
@@ -83,7 +81,9 @@ def read_facts(stored: StoredState, servers: ClusterView, resolved: Mapping[str,
             if key[:2] in idle and one.value.node is not None
         },
         only_images=dict(_find_only_images(stored, nodes.keys())),
-        find_unplaced=partial(_find_unplaced, Occupancy(tables, cache, stored.config.scheduler).update()),
+        find_unplaced=room.find_unplaced,
+        find_obstacle=room.find_obstacle,
+        has_standby_room=room.has_standby_room,
     )
 
 
@@ -185,23 +185,3 @@ def _find_only_images(stored: StoredState, reporting: Set[NodeId]) -> Iterator[t
             for digest, image in ((spec.image.digest, spec.image.name), *spec.sent_images.items()):
                 if len(nodes := holders.get((image, digest), set())) == 1:
                     yield f"{deployment.name}/{name}", min(nodes)
-
-
-def _find_unplaced(index: NodeIndex, node: NodeId, services: Sequence[ServiceFacts]) -> Set[str]:
-    """Let the scheduler place the node's replicas on the other nodes, and leave the index as it was."""
-    pending = [
-        PendingReplica(
-            id=own.id, deployment=own.deployment, service=service.spec, replica=own.replica, workload=own.workload
-        )
-        for service in sorted(services, key=lambda one: bool(one.spec.placement.near or one.spec.network.share))
-        for own in (view.allocation for view in service.replicas)
-        if own.node == node
-    ]
-    lost = index.nodes[node]
-    put = partial(index.put_node, lost.record, blocked_reason=lost.blocked_reason, full_disk=lost.full_disk)
-    put(is_alive=False)
-    results = place_on(index, pending, {}, {})
-    put(is_alive=True)
-    return {
-        f"{one.deployment}/{one.service.name}" for one, result in zip(pending, results, strict=True) if not result.node
-    }

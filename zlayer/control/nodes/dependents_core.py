@@ -74,12 +74,17 @@ class ClusterFacts(msgspec.Struct, frozen=True, kw_only=True):
     only_images: Mapping[str, NodeId] = {}  # services whose uploaded image is on a single server
     # Returns the services of which a replica on this node would fit on no other one
     find_unplaced: Callable[[NodeId, Sequence[ServiceFacts]], Set[str]] = lambda *_: frozenset()
+    # Returns why a database would not fit in the place of its standby; empty: it would
+    find_obstacle: Callable[[ServiceFacts], str] = lambda _: ""
+    # Returns whether a new standby would fit after the loss of this node, and the replacement of the movable services
+    has_standby_room: Callable[[NodeId, Sequence[ServiceFacts], ServiceFacts], bool] = lambda *_: True
 
 
 def list_dependents(cluster: ClusterFacts, node: NodeId) -> tuple[Dependent, ...]:
     """Return what suffers if this node fails; nothing: no service and no visitor notices it."""
     failure = _Failure(cluster, cluster.nodes[node])
-    return (*failure.judge_quorum(), *failure.judge_services(), *failure.judge_files(), *failure.judge_hosts())
+    services = (*failure.judge_services(), *failure.judge_new_standbys())
+    return (*failure.judge_quorum(), *services, *failure.judge_files(), *failure.judge_hosts())
 
 
 class _Failure:
@@ -91,8 +96,8 @@ class _Failure:
         view = cluster.servers
         votes = any(server.name == node.name and server.state == "votes" for server in view.servers)
         self._has_quorum = node.role != "server" if view.store == "sqlite" else view.may_fail >= votes
-        movable = [one for one in cluster.services if not one.homes and self._runs_here(one)]
-        self._unplaced = cluster.find_unplaced(node.id, movable)
+        self._movable = [one for one in cluster.services if not one.homes and self._runs_here(one)]
+        self._unplaced = cluster.find_unplaced(node.id, self._movable)
         silent = [server.name for server in view.servers if server.state == "silent" and server.name]
         self._quorum_fix = f"start {', '.join(silent)}" if silent else _ADD_SERVER
 
@@ -116,6 +121,15 @@ class _Failure:
                         found[service.name] = msgspec.structs.replace(own, text=text, down_s=other.down_s)
                         is_changed = True
         yield from found.values()
+
+    def judge_new_standbys(self) -> Iterator[Dependent]:
+        """Yield the databases that would stay without a standby only for lack of room."""
+        for service in self._cluster.services if self._has_quorum else ():
+            is_affected = service.standby is not None and self._node.id in (*service.homes, service.standby.node)
+            if is_affected and not self._cluster.has_standby_room(self._node.id, self._movable, service):
+                text = f"{service.name} has no standby until the node returns: no other node has room for one"
+                subject = f"standby of {service.name}"
+                yield Dependent(kind="room", subject=subject, text=text, fix="add a node, or memory", down_s=0.0)
 
     def _runs_here(self, service: ServiceFacts) -> bool:
         return any(view.allocation.node == self._node.id for view in service.replicas)
@@ -235,6 +249,9 @@ class _Failure:
             why = "its standby is not ready"
         elif service.is_busy:
             why, fix = "its volume is being changed", "zlayer volume ls"
+        elif obstacle := self._cluster.find_obstacle(service):
+            why = f"it would not fit in its standby's place, because {heir.name} {obstacle}"
+            fix = f"lower its `resources`, or those of other services on {heir.name}"
         elif self._should_wait(service, heir):
             if standby.is_synchronous:
                 return _describe(service, "fails over in about 20 s, and loses no commit", "", FAILOVER_S)

@@ -1,17 +1,33 @@
 """Measures the load of each service that has targets, and writes the number of replicas that autoscale_core decides."""
 
 import logging
+import math
 from collections.abc import Mapping
+from functools import partial
 from typing import TypeAlias
+
+import msgspec
 
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.metrics import counter
+from zlayer.base.units import format_size
 from zlayer.config import Config
-from zlayer.control.scaling.autoscale_core import Change, LoadHistory, decide_scale, has_targets, start_history
+from zlayer.control.scaling.autoscale_core import (
+    Change,
+    LoadHistory,
+    decide_scale,
+    has_targets,
+    start_history,
+    without_queue,
+)
+from zlayer.control.scaling.failovers import FailoverWatch
 from zlayer.control.scaling.load_core import Attempt, Load, Measurements, attempt_of, compute_load, read_measurements
 from zlayer.control.scaling.warm_up_core import find_warmed_up
-from zlayer.model.deployment import AdaptiveScale, Service
+from zlayer.control.scheduler.free_memory_core import FreeMemory
+from zlayer.control.scheduler.surplus import Surplus
+from zlayer.model.deployment import AdaptiveScale, Deployment, Service
+from zlayer.model.node import describe_mismatch
 from zlayer.model.records import Decision, DeploymentRecord, ScaleRecord
 from zlayer.store import Record, Tables, WatchCache, replica_views
 
@@ -21,6 +37,7 @@ _Key: TypeAlias = tuple[str, str]  # deployment's key, service
 _Services: TypeAlias = Mapping[_Key, tuple[Record[DeploymentRecord], Service, AdaptiveScale]]
 # Pause between two evaluations, for each node: every node reports, and an evaluation reads the reports of all
 _PAUSE_S = 0.005
+_LACK_REPORT_S = 600.0  # between two events about a service that lacks memory
 _EVENTS = counter(
     "zlayer_scale_events", "Changes of the number of replicas by the autoscaler", ("deployment", "service", "direction")
 )
@@ -36,6 +53,9 @@ class Autoscaler:
         self._config = config
         self._histories: dict[_Key, LoadHistory] = {}
         self._warmed_up: dict[_Key, frozenset[Attempt]] = {}
+        self._failovers = FailoverWatch(tables, cache)
+        self._surplus = Surplus(tables, cache)
+        self._lack_reported_at: dict[_Key, float] = {}
         self._reported: Wakeup = cache.changed(tables.stats)
 
     async def turn(self) -> None:
@@ -67,24 +87,77 @@ class Autoscaler:
         services = scaled_services(self._cache, self._tables)
         self._histories = {key: history for key, history in self._histories.items() if key in services}
         self._warmed_up = {key: replicas for key, replicas in self._warmed_up.items() if key in services}
+        self._lack_reported_at = {key: at for key, at in self._lack_reported_at.items() if key in services}
         if not services:
             return
-        tables, cache, now, limits = self._tables, self._cache, self._clock.now(), self._config.autoscale
+        tables, cache, now = self._tables, self._cache, self._clock.now()
         stats = [record.value for record in cache.snapshot(tables.stats).values()]
         measurements = read_measurements(
             stats, {record.value.id: record.value for record in cache.snapshot(tables.nodes).values()}
         )
         scales = cache.snapshot(tables.scale)
+        memory = self._surplus.read_free_memory()
         for key, (record, service, scale) in services.items():
             current = scales.get(key)
             if current is None:
                 continue
             load = self._measure(key, service, measurements, now)
-            history, change = decide_scale(
-                self._histories.get(key) or start_history(now), current.value, scale, load, now, limits
-            )
+            load = msgspec.structs.replace(load, most_replicas=self._count_most(key, service, memory))
+            decision = self._decide(record.value.spec, service.name, current.value, scale, load, now)
+            if decision is None:
+                continue
+            history, change = decision
             if change is None or await self._write_scale(record, service.name, current, change, now):
                 self._histories[key] = history
+            if change is None and history.lacks_memory:
+                await self._report_lack(
+                    record.value, service.name, current.value.wanted, memory.replica_bytes[key], now
+                )
+
+    def _decide(
+        self, spec: Deployment, name: str, current: ScaleRecord, scale: AdaptiveScale, load: Load, now: float
+    ) -> tuple[LoadHistory, Change | None] | None:
+        """Return what `decide_scale` does, but add no replica for requests that wait for a failover. None: that is not
+        known yet."""
+        history = self._histories.get((spec.key, name)) or start_history(now)
+        decide = partial(decide_scale, history, current, scale, now=now, limits=self._config.autoscale)
+        calm = without_queue(load, scale.targets, current.wanted)
+        decision = decide(calm if self._failovers.is_failing_over(spec, now) else load)
+        wanted = _wanted(decision[1], current)
+        is_for_queue = wanted > current.wanted and calm != load and wanted > _wanted(decide(calm)[1], current)
+        if is_for_queue and not self._failovers.are_databases_alive(spec, name):
+            return None
+        self._failovers.forget_question(spec, name)
+        return decision
+
+    def _count_most(self, key: _Key, service: Service, memory: FreeMemory) -> int | None:
+        """Return how many replicas the nodes' available memory holds, with the present ones; None: not known."""
+        if key not in memory.replica_bytes:
+            return None
+        reporting = self._cache.snapshot(self._tables.stats)
+        nodes = (one.value for name, one in self._cache.snapshot(self._tables.nodes).items() if name in reporting)
+        usable = (node for node in nodes if not (node.is_drained or node.is_cordoned))
+        room = memory.count_room(key, (node.id for node in usable if not describe_mismatch(node, service.placement)))
+        return None if room is None else len(self._surplus.list_placed(key)) + room
+
+    async def _report_lack(
+        self, record: DeploymentRecord, service: str, count: int, each_bytes: int, now: float
+    ) -> None:
+        key = (record.spec.key, service)
+        if now < self._lack_reported_at.get(key, -math.inf) + _LACK_REPORT_S:
+            return
+        self._lack_reported_at[key] = now
+        event = Decision(
+            at=now,
+            kind="scale-limit",
+            deployment=record.spec.name,
+            service=service,
+            revision=record.revision,
+            message=f"stays at {count} replicas, although its load asks for more: each uses about "
+            f"{format_size(each_bytes)}, and no node has that much memory available. Add memory, or a node",
+            level="warning",
+        )
+        await self._cache.write(self._tables, (), (self._tables.op_put_decision(event),))
 
     def _measure(self, key: _Key, service: Service, measurements: Measurements, now: float) -> Load:
         limits, views = self._config.autoscale, replica_views(self._cache, self._tables).get(key, ())
@@ -140,6 +213,10 @@ def scaled_services(cache: WatchCache, tables: Tables) -> _Services:
         }
 
     return cache.memoize("scaled services", (tables.deployments,), find)
+
+
+def _wanted(change: Change | None, current: ScaleRecord) -> int:
+    return current.wanted if change is None else change.wanted
 
 
 def _can_surge(scale: AdaptiveScale) -> bool:

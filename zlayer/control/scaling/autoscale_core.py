@@ -41,6 +41,7 @@ class LoadHistory(msgspec.Struct, frozen=True, kw_only=True):
     peaks: Peaks = ()  # of the cooldown
     surge: Surge = Surge()
     waves: Waves = Waves()
+    lacks_memory: bool = False  # the last decision would have added more replicas, if the nodes had the memory
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -66,6 +67,14 @@ def is_held(current: ScaleRecord, scale: AdaptiveScale, now: float) -> bool:
     return current.by == "operator" and not _has_passed(current.at, now, scale.cooldown_s)
 
 
+def without_queue(load: Load, targets: Targets, count: int) -> Load:
+    """Return the load without the open and held requests that exceed the targets of `count` replicas."""
+    concurrency = load.concurrency
+    if concurrency is not None and targets.concurrency is not None:
+        concurrency = min(concurrency, count * targets.concurrency)
+    return msgspec.structs.replace(load, concurrency=concurrency, held=0)
+
+
 def decide_scale(
     history: LoadHistory,
     current: ScaleRecord,
@@ -89,7 +98,12 @@ def decide_scale(
     goal, why = proposal or (count, "")
     if current.is_yielding:
         goal = min(goal, max(count, current.room_for))
-    goal = max(1, scale.min, min(goal, scale.max))
+    goal = min(goal, scale.max)
+    most = goal if measured.most_replicas is None else max(count, measured.most_replicas)
+    history = msgspec.structs.replace(history, lacks_memory=goal > most)
+    if goal > most:
+        goal, why = most, f"{why}; the nodes' available memory holds no more"
+    goal = max(1, scale.min, goal)
     if goal == count:
         return history, None
     waves = note_change(history.waves, count, goal, now, limits)

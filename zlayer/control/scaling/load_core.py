@@ -34,6 +34,7 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     over_s: float = 0.0  # the period over which that proxy averaged `rps`
     # cpu time of new replicas that may be their own start; not in `cpu_total_percent`, and in the same unit
     warm_up_percent: float = 0.0
+    most_replicas: int | None = None  # that the nodes' available memory holds; None: not measured
 
     @property
     def cpu_percent(self) -> float | None:

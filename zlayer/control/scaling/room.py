@@ -1,7 +1,9 @@
-"""Lowers the number of autoscaled replicas for deploys and runs that fit on no node, as room_core decides."""
+"""Lowers the number of autoscaled replicas for deploys, runs and databases that do not fit, as room_core and
+database_room_core decide."""
 
 import logging
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 import msgspec
 
@@ -10,13 +12,15 @@ from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.scaling.autoscale import scaled_services
 from zlayer.control.scaling.autoscale_core import has_targets, is_held
+from zlayer.control.scaling.database_room_core import DataClaim, plan_database_room
 from zlayer.control.scaling.room_core import ServiceRoom, plan_room
+from zlayer.control.scheduler.node_index_core import Reservation
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement import pending_replica
 from zlayer.control.scheduler.placement_core import PendingReplica, place_on
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import AdaptiveScale, Service
-from zlayer.model.ids import AllocationId
+from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import Decision, DeploymentRecord, ScaleRecord
 from zlayer.model.workload import fingerprint
 from zlayer.store import (
@@ -37,14 +41,14 @@ RECHECK_S = 1.0  # while a deployment waits for room: the end of a replica or a 
 
 
 class RoomController:
-    """The loop that lets replicas above `min` yield to their deployment's deploys and runs."""
+    """The loop that lets replicas above `min` yield to their deployment's deploys and runs, and to all databases."""
 
     def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, config: Config) -> None:
         self._tables = tables
         self._cache = cache
         self._clock = clock
-        self._occupancy = Occupancy(tables, cache, config.scheduler)  # filled when the first allocation lacks a node
-        self._changed: Wakeup = cache.changed(tables.allocations, tables.deployments, tables.scale)
+        self._occupancy = Occupancy(tables, cache, config.scheduler)  # filled when it is first needed
+        self._changed: Wakeup = cache.changed(tables.allocations, tables.deployments, tables.scale, tables.volume_moves)
 
     async def turn(self) -> None:
         """Check all deployments with targets, then wait for a change."""
@@ -56,6 +60,8 @@ class RoomController:
         if self._cache.is_stale:
             return False  # the store's state is unknown, not empty; the cache wakes this loop when it is known again
         records = {key[0]: record for key, (record, _, _) in scaled_services(self._cache, self._tables).items()}
+        if await self._yield_to_databases(records):
+            return True
         is_waiting = False
         for record in records.values():
             now = self._clock.now()
@@ -64,6 +70,41 @@ class RoomController:
                 is_waiting = True
                 await self._write_scales(record, plan_room(services, self._fits, self._count_room, now), now)
         return is_waiting
+
+    async def _yield_to_databases(self, records: Mapping[str, Record[DeploymentRecord]]) -> bool:
+        """Return whether replicas yield to a database. The deployments' own claims wait meanwhile."""
+        now, scaled = self._clock.now(), scaled_services(self._cache, self._tables)
+        claims = self._list_data_claims() if scaled else []
+        if not claims:
+            return False
+        services = {key: self._read_service(record.value, service, now) for key, (record, service, _) in scaled.items()}
+        scales = plan_database_room(claims, services, now)
+        for deployment in sorted({key[0] for key in scales or ()}):
+            own = {key[1]: scale for key, scale in (scales or {}).items() if key[0] == deployment}
+            await self._write_scales(records[deployment], own, now)
+        return scales is not None
+
+    def _list_data_claims(self) -> list[DataClaim]:
+        """Return the replicas with data that do not fit on their nodes, and then the standbys that fit on none."""
+        tables, cache, index = self._tables, self._cache, self._occupancy.update()
+        scaled, claims = scaled_services(cache, tables), []
+        for node, reservation in self._occupancy.lacking_room:
+            home, replica = index.nodes[node], reservation.replica
+            own = scaled.get(service_key(replica.deployment, replica.service))
+            is_surplus = own is not None and replica.replica > own[2].initial_replicas
+            if home.is_alive and not (home.record.is_drained or home.record.is_cordoned or is_surplus):
+                name = f"{replica.deployment}/{replica.service}"
+                claims.append(DataClaim(name, partial(self._has_room, node, reservation)))
+        for key, record in cache.snapshot(tables.standbys).items():
+            for view in replica_views(cache, tables).get(service_key(record.value.copy, key[1]), ()):
+                standby = view.allocation
+                if standby.node is None and standby.desired == "running" and not self._fits(standby, ()):
+                    claims.append(DataClaim(f"the standby of {'/'.join(key)}", partial(self._fits, standby)))
+        return claims
+
+    def _has_room(self, node: NodeId, reservation: Reservation, without: Sequence[Allocation]) -> bool:
+        with self._occupancy.without(allocation.id for allocation in without) as index:
+            return index.nodes[node].has_room(reservation.replica, reservation.resources)
 
     def _read_service(self, record: DeploymentRecord, service: Service, now: float) -> ServiceRoom:
         tables, cache, key = self._tables, self._cache, (record.spec.key, service.name)

@@ -2,7 +2,8 @@
 
 The autoscaler may fill a node. If a new version or a run then fits nowhere, its deployment makes room in two steps:
 replicas that wait for a node are given up, since they would take the room; then one running replica leaves, and another
-only if that was not enough. The first replica of a stopped service gets room in the same way.
+only if that was not enough. The first replica of a stopped service gets room in the same way, and a database by
+database_room_core.py.
 
 Until the deploy has ended, the autoscaler adds to such a service only replicas for which room is left over: replicas
 without a node would take the room of the deploy's next step, and keep the rollout from ending.
@@ -64,16 +65,16 @@ def plan_room(
             is_needed = True  # the scheduler is about to place it
             continue
         donor = _find_donor(claim, services, fits)
-        has_surplus = any(one.name == claim.service and _count_surplus(one) > 0 for one in services)
+        has_surplus = any(one.name == claim.service and count_surplus(one) > 0 for one in services)
         if donor is None and not has_surplus:
             continue
         reason = _describe_claim(claim, services)
         if trimmed := _give_up_waiting(services, reason, now):
             return trimmed
-        if donor is None or any(map(_is_shrinking, services)):
+        if donor is None or any(map(is_shrinking, services)):
             return _offer_room(services, None)  # one at a time: the leaving replica may be enough
         service, scale, node = donor
-        return {service.name: _lower(scale, scale.wanted - 1, reason, node, now)}
+        return {service.name: lower_scale(scale, scale.wanted - 1, reason, node, now)}
     if is_needed or any(map(_expects_replica, services)):
         return _offer_room(services, None)
     if any(service.is_rolling for service in services):
@@ -136,7 +137,7 @@ def _waits_for_lock(allocation: Allocation) -> bool:
     return reason.kind in ("volume-locked", "volume-missing")
 
 
-def _count_surplus(service: ServiceRoom) -> int:
+def count_surplus(service: ServiceRoom) -> int:
     """Return how many replicas above `min` the service wants that have no node."""
     if service.floor is None or service.scale is None:
         return 0
@@ -147,9 +148,9 @@ def _count_surplus(service: ServiceRoom) -> int:
 
 def _give_up_waiting(services: Sequence[ServiceRoom], reason: str, now: float) -> dict[str, ScaleRecord]:
     return {
-        service.name: _lower(service.scale, service.scale.wanted - surplus, reason, None, now)
+        service.name: lower_scale(service.scale, service.scale.wanted - surplus, reason, None, now)
         for service in services
-        if service.scale is not None and (surplus := _count_surplus(service)) > 0
+        if service.scale is not None and (surplus := count_surplus(service)) > 0
     }
 
 
@@ -173,7 +174,8 @@ def _find_donor(
     return None
 
 
-def _lower(scale: ScaleRecord, wanted: int, reason: str, node: NodeId | None, now: float) -> ScaleRecord:
+def lower_scale(scale: ScaleRecord, wanted: int, reason: str, node: NodeId | None, now: float) -> ScaleRecord:
+    """Return the record of a service that yields. `node`: where its replicas have to leave."""
     return ScaleRecord(
         wanted=wanted, by="autoscale", reason=reason, at=now, memory=scale.memory, is_yielding=True, yields_on=node
     )
@@ -183,7 +185,7 @@ def _is_live(allocation: Allocation) -> bool:
     return allocation.desired != "stopped" and allocation.draining_since is None
 
 
-def _is_shrinking(service: ServiceRoom) -> bool:
+def is_shrinking(service: ServiceRoom) -> bool:
     """Return whether a replica that the autoscaler manages is leaving, or about to."""
     if service.floor is None or service.scale is None:
         return False
@@ -191,10 +193,10 @@ def _is_shrinking(service: ServiceRoom) -> bool:
     new = {one.id for one in placed if one.workload == service.workload}
     # No old replica leaves for a new one that is a canary, or not healthy
     on_trial = sum(view.allocation.id in new and (service.has_canary or not is_healthy(view)) for view in service.views)
-    return max(len(new), len(placed) - on_trial) > service.scale.wanted or any(map(_is_leaving, service.views))
+    return max(len(new), len(placed) - on_trial) > service.scale.wanted or any(map(is_leaving, service.views))
 
 
-def _is_leaving(view: AllocationView) -> bool:
+def is_leaving(view: AllocationView) -> bool:
     """Return whether the replica still takes room that will be free soon."""
     is_running = view.allocation.node is not None and view.silent_since is None and view.status is not None
     return is_running and not _is_live(view.allocation) and not has_stopped(view)

@@ -209,6 +209,10 @@ class NodeCapacity:
             return f"has no free address: all {self.addresses} are in use; to add a node: zlayer token create"
         return ""
 
+    def has_room(self, replica: ReplicaIdentity, resources: ResourceRequest) -> bool:
+        """Return whether the replica fits beside what is on the node, whatever its own `placement` says."""
+        return not self.why_rejected(replica, Placement(), resources, is_prepared=False)
+
     def has_service(self, service: ServiceKey, number: int | None = None) -> bool:
         """Return whether the node has a replica of the service; `number`: this one."""
         usage = self.services.get(service)

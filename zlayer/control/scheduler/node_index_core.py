@@ -23,6 +23,7 @@ _MAX_RECHECKED_NODES = 64  # after more changes than this, a search starts again
 _CHANGES_PER_NODE = 4  # length of the log of changes per node; sorted lists that need older changes are rebuilt
 
 _SelectorKey: TypeAlias = tuple[object, ...]  # strategy and labels: they decide which nodes qualify, and their order
+_KeptKey: TypeAlias = tuple[NodeId, str, str, int]  # node, deployment, service and number of a replica
 _SortKey: TypeAlias = tuple[float, str]
 
 
@@ -81,9 +82,11 @@ class NodeIndex:
         self._full_disks: list[NodeId] = []
         self._sorted: dict[_SelectorKey, _SortedNodes] = {}
         self._changed: list[NodeCapacity] = []  # log of nodes whose usage changed, oldest first
+        self._kept: dict[_KeptKey, ResourceRequest] = {}  # room of replicas that do not run now; see `keep`
         self._start_batch()
 
     def _start_batch(self) -> None:
+        self._used_kept: dict[_KeptKey, ResourceRequest] = {}  # kept room in which this batch has placed its replica
         self._reserved: list[tuple[NodeCapacity, Reservation]] = []  # capacity that this batch has reserved
         # By `PlacementRequest.cache_key`, until the batch ends:
         self._full: dict[object, set[NodeId]] = {}  # nodes without space for an equal replica
@@ -118,6 +121,7 @@ class NodeIndex:
 
     def remove_node(self, node_id: NodeId) -> None:
         """Remove a node with its usage."""
+        self.release_kept()
         self.nodes.pop(node_id, None)
         self._full_disks = [id_ for id_ in self._full_disks if id_ != node_id]
         self._forget_sorted()
@@ -148,6 +152,37 @@ class NodeIndex:
         node.remove_replica(replica)
         self._changed.append(node)
 
+    # -- room that replicas keep ---------------------------------------------------------------------------------------
+
+    def keep(self, node: NodeCapacity, replica: ReplicaIdentity, resources: ResourceRequest) -> bool:
+        """Keep room on the node that only this replica may take. Return False if the node lacks it: a replica that does
+        not fit must not block the node, or the deploy that would let it fit."""
+        if has_room := node.has_room(replica, resources):
+            self._add_kept((node.record.id, replica.deployment, replica.service, replica.replica), resources)
+        return has_room
+
+    def release_kept(self) -> None:
+        """Free all room that `keep` has taken."""
+        for key in list(self._kept):
+            self._remove_kept(key)
+
+    def hand_over_kept(self, node: NodeCapacity, replica: ReplicaIdentity) -> None:
+        """Free the room that a replica keeps on the node until the batch ends, because the replica is placed there."""
+        key = (node.record.id, replica.deployment, replica.service, replica.replica)
+        if key in self._kept:
+            self._used_kept[key] = self._remove_kept(key)
+
+    def _add_kept(self, key: _KeptKey, resources: ResourceRequest) -> None:
+        self._kept[key] = resources
+        self.nodes[key[0]].add_usage(key[1:3], resources, is_prepared=False)
+        self._changed.append(self.nodes[key[0]])
+
+    def _remove_kept(self, key: _KeptKey) -> ResourceRequest:
+        resources = self._kept.pop(key)
+        self.nodes[key[0]].add_usage(key[1:3], resources, is_prepared=False, count=-1)
+        self._changed.append(self.nodes[key[0]])
+        return resources
+
     # -- one batch of placements ---------------------------------------------------------------------------------------
 
     def reserve(self, node: NodeCapacity, request: PlacementRequest) -> None:
@@ -159,6 +194,8 @@ class NodeIndex:
         """Undo the reservations of this batch: its placements count when the store has them."""
         for node, reservation in self._reserved:
             self._uncount_replica(node, reservation)
+        for key, resources in self._used_kept.items():
+            self._add_kept(key, resources)
         self._start_batch()
 
     def find_node(self, request: PlacementRequest) -> NodeCapacity | None:

@@ -1,10 +1,11 @@
 """Keeps the scheduler's index of nodes in step with the watch cache. A turn costs as much as has changed, plus one pass
-over the nodes."""
+over the nodes and over the services with volumes."""
 
 import contextlib
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from zlayer.config import SchedulerLimits
+from zlayer.control.scheduler.kept_room import list_kept_room
 from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity
 from zlayer.control.scheduler.node_index_core import NodeIndex, Reservation
 from zlayer.control.scheduler.placement_core import requested_resources, takes_place
@@ -33,9 +34,11 @@ class Occupancy:
         self._reservations: dict[_Key, tuple[NodeId, Reservation]] = {}  # node and used resources of each allocation
         self._stopping: set[_Key] = set()  # allocations that are counted until their status reports `stopped`
         self._deployments: Mapping[_Key, Record[DeploymentRecord]] = {}
+        self.lacking_room: list[tuple[NodeId, Reservation]] = []  # replicas with data that did not fit at `update`
 
     def update(self) -> NodeIndex:
         """Apply the cache's changes to the index and return the index."""
+        self._index.release_kept()
         self._update_nodes()
         self._update_deployments()
         allocations = self._tables.allocations
@@ -57,7 +60,22 @@ class Occupancy:
         statuses = self._cache.snapshot(self._tables.status)
         for key in [key for key in self._stopping if (one := statuses.get(key)) and one.value.phase == "stopped"]:
             self._remove_allocation(key)
+        self._keep_room()
         return self._index
+
+    def _keep_room(self) -> None:
+        """Keep the room of the replicas with data that are not counted on their nodes."""
+        index, self.lacking_room = self._index, []
+        for room in list_kept_room(self._cache, self._tables):
+            node, name = index.nodes.get(room.node), room.service.name
+            if node is None or node.has_service((room.deployment, name), room.replica):
+                continue
+            if node.has_service((room.heir_of, name)):  # the standby holds the room until it has stopped
+                continue
+            replica = ReplicaIdentity(deployment=room.deployment, service=name, replica=room.replica)
+            resources = requested_resources(room.service, index.limits)
+            if not index.keep(node, replica, resources):
+                self.lacking_room.append((room.node, Reservation(replica, resources)))
 
     @contextlib.contextmanager
     def without(self, allocations: Iterable[AllocationId]) -> Iterator[NodeIndex]:

@@ -11,8 +11,10 @@ from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.nodes.node_reports import read_reports
 from zlayer.control.replicas.readiness_core import is_gone
+from zlayer.control.scheduler.free_memory_core import FreeMemory
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, PlacementResult, place_on, takes_place
+from zlayer.control.scheduler.surplus import Surplus
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
@@ -71,6 +73,11 @@ def pending_replica(allocation: Allocation, service: Service, *, is_preview: boo
     )
 
 
+def _expect_memory(replica: PendingReplica, memory: FreeMemory) -> PendingReplica:
+    expected_bytes = memory.replica_bytes.get(service_key(replica.deployment, replica.service.name), 0)
+    return msgspec.structs.replace(replica, expected_bytes=expected_bytes)
+
+
 class Scheduler:
     """The loop that places replicas; runs on the leader."""
 
@@ -81,6 +88,7 @@ class Scheduler:
         self._clock = clock
         self._config = config
         self._occupancy = Occupancy(tables, cache, config.scheduler)
+        self._surplus = Surplus(tables, cache)
         self._has_waiting = False
         self._changed: Wakeup = cache.changed(
             tables.allocations,
@@ -91,6 +99,7 @@ class Scheduler:
             tables.volumes,
             tables.data_upgrades,
             tables.volume_formers,
+            tables.volume_moves,
         )
 
     async def turn(self) -> None:
@@ -140,11 +149,27 @@ class Scheduler:
         operations = {key: find_operation(self._cache, self._tables, key, now) for key in records}
         busy = {key: one.closed_by for key, one in operations.items() if one is not None and one.closed_by}
         busy |= self._find_handed_over({replica.deployment for replica in pending if replica.service.volumes})
-        results = place_on(self._occupancy.update(), pending, volumes, busy)
+        added = self._surplus.select_added(pending)
+        memory = self._surplus.read_free_memory() if added else FreeMemory()
+        batch = [_expect_memory(one, memory) if one.id in added else one for one in pending]
+        batch = self._put_standbys_between(batch, added, volumes)
+        results = place_on(self._occupancy.update(), batch, volumes, busy, memory.node_bytes)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
-            for replica, result in zip(pending, results, strict=True)
+            for replica, result in zip(batch, results, strict=True)
+            if replica.id in waiting
         ]
+
+    def _put_standbys_between(
+        self, pending: Sequence[PendingReplica], added: Collection[AllocationId], volumes: Mapping[VolumeKey, NodeId]
+    ) -> list[PendingReplica]:
+        """Let a new standby come after what the apps need, also once a silent node is lost, and before the autoscaler's
+        additions. After a failover, it would otherwise take the room of the lost node's replicas."""
+        standbys = {one.id for one in pending if one.service.follows and volumes.keys().isdisjoint(one.volumes)}
+        if not standbys:
+            return list(pending)
+        batch = [*pending, *self._surplus.list_expected()]
+        return sorted(batch, key=lambda one: (one.id in added, one.id in standbys))
 
     def _yielding_deployments(self, _: object) -> frozenset[str]:
         scales = self._cache.snapshot(self._tables.scale)

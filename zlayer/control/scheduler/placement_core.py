@@ -54,6 +54,7 @@ class PendingReplica(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""
     inherits_data: bool = False  # see `Allocation.inherits_data`
     is_preview: bool = False
+    expected_bytes: int = 0  # memory that its node must have available; 0: it is placed in any case
 
     @property
     def identity(self) -> ReplicaIdentity:
@@ -146,8 +147,11 @@ def place_on(
     pending: Sequence[PendingReplica],
     volumes: Mapping[VolumeKey, NodeId],
     busy: Mapping[VolumeKey, str],
+    available_bytes: Mapping[NodeId, int] | None = None,
 ) -> list[PlacementResult]:
-    """Place the replicas on the nodes of an index, and leave the index as it was."""
+    """Place the replicas on the nodes of an index, and leave the index as it was. `available_bytes`: of the nodes whose
+    memory is measured, for `PendingReplica.expected_bytes`."""
+    left_bytes = dict(available_bytes or {})
     bound: dict[VolumeKey, NodeId] = {}  # volumes of replicas that this batch has placed
     results = []
     try:
@@ -160,13 +164,37 @@ def place_on(
                 results.append(PlacementResult(id=replica.id, node=None, why=why, reason=reason))
                 continue
             homes = {key: home for key in keys if (home := bound.get(key) or volumes.get(key)) is not None}
-            result = _place_one(replica, index, homes)
+            result = _place_in_memory(replica, index, homes, left_bytes)
             if result.node is not None:
                 bound.update(dict.fromkeys(keys, result.node))
             results.append(result)
     finally:
         index.end_batch()
     return results
+
+
+def _place_in_memory(
+    pending: PendingReplica, index: NodeIndex, homes: Mapping[VolumeKey, NodeId], left_bytes: dict[NodeId, int]
+) -> PlacementResult:
+    """Place the replica on a node whose available memory holds it, and subtract it from `left_bytes`."""
+    if not pending.expected_bytes:
+        return _place_one(pending, index, homes)
+    need_bytes, placement = pending.expected_bytes, pending.service.placement
+    allowed = [node.record for node in index.nodes.values() if not describe_mismatch(node.record, placement)]
+    scarce = sorted(node.name for node in allowed if left_bytes.get(node.id, need_bytes) < need_bytes)
+    others = tuple(sorted(node.name for node in allowed if node.name not in scarce))
+    result = None
+    if not scarce:
+        result = _place_one(pending, index, homes)
+    elif others:
+        service = msgspec.structs.replace(pending.service, placement=msgspec.structs.replace(placement, nodes=others))
+        result = _place_one(msgspec.structs.replace(pending, service=service), index, homes)
+    if result is None or (result.node is None and scarce):
+        why = f"too little memory is available on {', '.join(scarce)} for a further replica like the present ones"
+        return PlacementResult(id=pending.id, node=None, why=f"{why}, and no other node can take it")
+    if result.node is not None and result.node in left_bytes:
+        left_bytes[result.node] -= need_bytes
+    return result
 
 
 def _place_one(pending: PendingReplica, index: NodeIndex, homes: Mapping[VolumeKey, NodeId]) -> PlacementResult:
@@ -218,6 +246,7 @@ def _place_at_data(
             )
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}", reason=reason)
     (home,) = known.values()
+    index.hand_over_kept(home, pending.identity)
     if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):
         reason, text = _explain_home(home, volume), f"waits for {volumes}, which {why}"
         return PlacementResult(id=pending.id, node=None, why=text, rejection=why, reason=reason)

@@ -9,6 +9,7 @@ from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, place_on
+from zlayer.control.scheduler.surplus import Surplus
 from zlayer.data.volumes.volume_moves_core import find_group
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, InvalidError
@@ -111,12 +112,13 @@ class MovePlans:
             )
             for service, number in sorted(replicas, key=lambda one: bool(one[0].placement.near or one[0].network.share))
         ]
-        index, records = self._occupancy.update(), self._cache.snapshot(self._tables.volumes)
-        node = index.nodes.get(target)
-        if node is None or (target,) not in self._cache.snapshot(self._tables.stats):
+        records = self._cache.snapshot(self._tables.volumes)
+        if target not in self._occupancy.update().nodes or (target,) not in self._cache.snapshot(self._tables.stats):
             raise ConflictError(f"node {self._name_of(target)} does not report", fix="zlayer node ls")
         homes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
-        for result in place_on(index, pending, homes | dict.fromkeys(moved, target), {}):
+        with self._occupancy.without(Surplus(self._tables, self._cache).list_spare(target)) as index:  # they will yield
+            results = place_on(index, pending, homes | dict.fromkeys(moved, target), {})
+        for result in results:
             if result.node != target:
                 raise ConflictError(
                     f"{self._name_of(target)} cannot run {deployment}/{result.id.rpartition('-')[0]}",
