@@ -17,7 +17,7 @@ from pathlib import Path
 from histories.failover.real import set_link
 from rig.block_disk import BlockDisk
 from rig.data.postgres import BINARIES
-from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
+from rig.data.row_client import CONNECT_S, TABLE, Ack, GrowingPool, RowClient
 from rig.namespaces import Namespaces, need
 
 REQUIREMENT = "patroni[etcd3,psycopg2-binary]==4.1.*"
@@ -75,6 +75,7 @@ class Patroni:
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path) -> None:
         self.acks: list[Ack] = []
+        self.pools: dict[str, GrowingPool] = {}
         self._folder = folder
         self._cuts: list[tuple[_Machine, _Machine]] = []
         self._may_have_diverged = False
@@ -94,6 +95,7 @@ class Patroni:
         rows = itertools.count(1)
         for name, machine in self._machines.items():
             stack.enter_context(RowClient(name, machine.connect, rows, self.acks))
+            self.pools[name] = stack.enter_context(GrowingPool(name, machine.connect, rows, self.acks, 0))
 
     def settle(self) -> dict[str, str]:
         """End the faults, wait for a synchronous standby, and return the machines by their roles."""

@@ -30,6 +30,8 @@ from zlayer.control.nodes.outages import OutageController
 from zlayer.control.problems.problems import Problems, ProblemSources
 from zlayer.control.replicas.restart import RestartController
 from zlayer.control.rollout.rollout import RolloutController
+from zlayer.control.scaling.autoscale import Autoscaler
+from zlayer.control.scaling.room import RoomController
 from zlayer.control.scheduler import Scheduler
 from zlayer.control.status.why import Diagnostics
 from zlayer.data import (
@@ -170,6 +172,12 @@ class Server:
             *(loops[name] for name in ("continuous backups", "proofs of moments") if style.is_continuous),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
+
+    def start_scaling(self) -> None:
+        """Also run the loops for services with targets."""
+        state = (Tables(self._store), self._cache, self._clock, CONFIG)
+        for turn in (Autoscaler(*state).turn, RoomController(*state).turn):
+            self._tasks.add(asyncio.create_task(supervise(turn.__qualname__, turn, self._clock, CONFIG.loop)))
 
     def _connect(self, data: Data) -> None:
         """Create what the routes, `status` and `why` need."""

@@ -45,7 +45,7 @@ def test_visitors_avoid_a_machine_that_has_lost_its_private_network(layout: str)
 
 
 def test_the_histories_find_a_useless_machine_that_stays_ready(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zlayer.node.agent.network.isolation.serves_no_site", lambda *_: False)
+    monkeypatch.setattr("zlayer.node.agent.network.isolation.serves_no_site", lambda *_, **__: False)
     found, _ = simulate(History("three servers", True, ((Step("lose_private_network", "spare", 0.0, "primary"),),)))
     assert "is still ready" in found
 

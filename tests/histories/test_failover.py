@@ -8,11 +8,12 @@ from rig.data.row_client import longest_pause_s
 
 from histories.failover.rules import find_overlaps, settle
 from histories.failover.simulated import TICK_S, SimulatedWorld, simulate
-from histories.failover.steps import History, Step, make_history
+from histories.failover.steps import App, History, Step, make_history
 from zlayer.data.standby.commits_core import STALLED_S
 from zlayer.data.standby.standby_commits import CHECK_S
 from zlayer.errors import ForbiddenError
 
+PLAIN_APP = App()
 CUT = Step("cut_pair", "primary", 0.2, "standby")
 EPISODES = {
     "the third machine is lost": (Step("power_off", "spare"),),
@@ -35,21 +36,26 @@ def run(history: History, *story) -> None:
     assert not violation, "\n".join((violation, *log))
 
 
-def in_world(layout: str = "two workers", *, is_synchronous: bool = True):
+def in_world(layout: str = "two workers", *, is_synchronous: bool = True, app: App = PLAIN_APP):
     """Make a test of a coroutine that takes a healthy world and its machines by role."""
 
     def decorate(test):
         async def story(world: SimulatedWorld, *_) -> None:
             await test(world, (await settle(world))[0].roles)
 
-        return lambda: run(History(layout, is_synchronous, ()), story)
+        return lambda: run(History(layout, is_synchronous, (), app), story)
 
     return decorate
 
 
-@pytest.mark.parametrize("seed", [*range(12), 18, 78, 235, 1531, 1744, 1798905504, 1799082564])
+@pytest.mark.parametrize("seed", range(12))
 def test_a_random_history_keeps_the_promises(seed: int) -> None:
     run(make_history(seed))
+
+
+@pytest.mark.parametrize("seed", [18, 78, 235, 1531, 1744, 1798905504, 1799082564])
+def test_a_history_that_once_failed_keeps_the_promises(seed: int) -> None:
+    run(make_history(seed, has_app=False))
 
 
 @pytest.mark.parametrize("name", EPISODES)

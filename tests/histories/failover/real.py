@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import http.client
 import itertools
 import json
 import os
@@ -13,6 +14,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,16 +24,28 @@ import msgspec
 from rig.block_disk import BlockDisk, new_boot_id
 from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import START, write_postgres_image
-from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
+from rig.data.row_client import CONNECT_S, TABLE, Ack, GrowingPool, IdlePool, RowClient
 from rig.namespaces import Namespaces
-from rig.specs import deployment, service
+from rig.specs import deployment, endpoint, service
 
-from histories.failover.rules import ViolationError, World, play
+from histories.failover.rules import WEB_HOST, ViolationError, World, play
 from histories.failover.steps import DISK_FAULTS, LAYOUTS, History
 from zlayer.config import NodeLimits
+from zlayer.node.agent.machine_meter import read_memory
 
 QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
 APP, SINGLETON = "100001", "100002"  # arguments of `sleep`, by which their processes are found
+RPS = 15  # of the growing pool on each machine, and of the visitors of `web`
+CONTROL = "volumes/shop/data/db/global"  # the folder of pg_control
+PATIENCE_S = 5.0  # of a visitor
+# Each request of `web` waits until a connection to the database has committed
+WEB = r"""mkdir -p /tmp/www/cgi-bin; cd /tmp/www
+cat >cgi-bin/index.cgi <<'end'
+#!/bin/sh
+psql -h db -qc "select txid_current()" >/dev/null 2>&1
+printf 'Content-Type: text/plain\r\n\r\n'
+end
+chmod +x cgi-bin/index.cgi; exec httpd -f -p 8080"""
 # gRPC makes a deadline from `time.time`, and its C library compares that with the kernel's clock
 _WALL_CLOCK = """
 import mmap, time, types, grpc.aio._utils
@@ -86,7 +100,12 @@ class RealWorld(World):
         self._frozen: dict[str, set[int]] = {}
         self._off: set[str] = set()
         self._full: set[str] = set()
+        self._broken: set[str] = set()  # the machines whose database cannot start
         self._disks: dict[str, BlockDisk] = {}
+        self.memory_bytes = read_memory(Path("/proc/meminfo").read_text())[1]
+        self.pools: dict[str, GrowingPool] = {}
+        self._idle_pool: IdlePool | None = None
+        self.preparation = ""  # further code that each control process runs first
         self._change = 0
         self._is_drained = self._must_deploy = False
         self._actions = {step.action for steps in history.episodes for step in steps}
@@ -95,6 +114,7 @@ class RealWorld(World):
         for machine in self.machines.values():
             (clock := self._folder / f"{machine.name}.clock").write_bytes(struct.pack("d", 0))
             machine.preparation = _WALL_CLOCK.format(clock) + _LIMITS.format(msgspec.structs.asdict(self.limits))
+            machine.preparation += self.preparation
             if not self._actions.isdisjoint((*DISK_FAULTS, "hang_all_disks")):
                 machine.data.mkdir()
                 disk = BlockDisk(machine.space, self._folder / f"{machine.name}.disk", machine.data)
@@ -111,6 +131,8 @@ class RealWorld(World):
         if len(self.names) > 2:
             server.wait(lambda: self._get("standbys") and self._get("standbys")[0]["node"], "the standby's node", 60)
         server.zlayer("node", "undrain", "node-1")
+        if self.app.web:  # which would fill the standby's node
+            server.wait(lambda: self._get("standbys") and self._get("standbys")[0]["node"], "the standby's node", 60)
         server.deploy(self.file())
         server.wait(lambda: self.sql(TABLE) is not None, "the database")
         if "restore" in self._actions:
@@ -121,10 +143,20 @@ class RealWorld(World):
         rows, is_over = itertools.count(1), threading.Event()
         for name in self.names:
             stack.enter_context(RowClient(name, partial(self._connect, name), rows, self.acks))
-        watcher = threading.Thread(target=self._watch_singleton, args=(is_over,))
-        watcher.start()
-        for undo in (watcher.join, is_over.set, self._end_faults):
-            stack.callback(undo)
+        if self.app.pool == "growing":
+            for name in self.names:
+                pool = GrowingPool(name, partial(self._connect, name), rows, self.acks, RPS)
+                self.pools[name] = stack.enter_context(pool)
+        if self.app.pool == "idle":
+            self._idle_pool = stack.enter_context(IdlePool(self._connect_beside_database))
+        threads = [threading.Thread(target=self._watch_processes, args=(is_over,))]
+        if self.app.web not in ("", "replicas"):
+            threads.append(threading.Thread(target=self._visit_web, args=(is_over,)))
+        for thread in threads:
+            thread.start()
+            stack.callback(thread.join)
+        stack.callback(is_over.set)
+        stack.callback(self._end_faults)
 
     def file(self, *, has_app: bool = True, is_broken: bool = False) -> str:
         def sleeper(mark: str, **more: object) -> dict[str, object]:
@@ -133,11 +165,28 @@ class RealWorld(World):
 
         once = {"mode": "fixed", "replicas": 1}
         apps = {f"app-{name}": sleeper(APP, placement={"nodes": [name]}, scale=once) for name in self.names if has_app}
+        if has_app and self.app.web:
+            command = {"entrypoint": ["sh", "-c", WEB]}
+            apps["web"] = sleeper("", **self.web()) | {"command": command, "endpoints": endpoint(host=WEB_HOST)}
         db = self.database(self.image, self._change, is_broken=is_broken) | {"update": {"min_healthy_time": "0s"}}
         db.setdefault("command", {"entrypoint": ["sh", "-c", START.replace("fsync=off", "fsync=on")]})
         return deployment("shop", db=db, one=sleeper(SINGLETON, placement={"singleton": True}), **apps)
 
     def _connect(self, name: str) -> tuple[socket.socket, Callable[[], bool]]:
+        connection = self._open_socket(name)
+        if self._idle_pool is not None:
+            self._idle_pool.make_room()
+        return connection
+
+    def _connect_beside_database(self) -> tuple[socket.socket, Callable[[], bool]]:
+        """Connect from the machine whose client has written last, so that the connections end with the database."""
+        if not self.acks:
+            raise ConnectionError("the app has not written yet")
+        server = self.acks[-1].server
+        channel, is_alive = self._open_socket(self.acks[-1].client)
+        return channel, lambda: is_alive() and self.acks[-1].server == server
+
+    def _open_socket(self, name: str) -> tuple[socket.socket, Callable[[], bool]]:
         pid = next(iter(find_processes(self.machines[name], f"sleep {APP}")), 0)
         if not pid:
             raise ConnectionError("the app does not run")
@@ -148,13 +197,27 @@ class RealWorld(World):
             stack.pop_all()
         return channel, Path(f"/proc/{pid}/root").exists
 
-    def _watch_singleton(self, is_over: threading.Event) -> None:
+    def _visit_web(self, is_over: threading.Event) -> None:
+        """Send requests at a fixed rate, whether earlier ones were answered or not."""
+
+        def visit(machine: Machine) -> None:
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                machine.get("/", host=WEB_HOST)
+
+        machines = itertools.cycle(self.machines.values())
+        with ThreadPoolExecutor(int(2 * RPS * PATIENCE_S)) as visitors:
+            while not is_over.wait(1 / RPS):
+                visitors.submit(visit, next(machines))
+
+    def _watch_processes(self, is_over: threading.Event) -> None:
         started: dict[int, float] = {}
         while not is_over.wait(0.5):
             for name, machine in self.machines.items():
                 at = time.monotonic()
                 for pid in find_processes(machine, f"sleep {SINGLETON}"):
                     self.beats.append(Ack(0, name, started.setdefault(pid, at), at, time.monotonic()))
+                if self.app.web and find_processes(machine, "httpd -f -p 8080"):
+                    self.web_beats.append(Ack(0, name, 0, at, time.monotonic()))
 
     # -- the operator --------------------------------------------------------------------------------------------------
 
@@ -175,7 +238,8 @@ class RealWorld(World):
         return None
 
     def sql(self, text: str, service: str = "shop/db") -> str | None:
-        return self.type("exec", service, "--", "psql", "-qtAc", text)
+        login = ["replication=database"] if self.app.pool != "fixed" else []  # the app may hold all other connections
+        return self.type("exec", service, "--", "psql", "-qtAc", text, *login)
 
     def _get(self, path: str) -> Any:
         with contextlib.suppress(OSError):
@@ -194,7 +258,11 @@ class RealWorld(World):
             self._is_drained = None in [self.type("node", "undrain", name) for name in self.names]
         if self._must_deploy:
             self._send()
-        states = {one["state"] for one in self._get("nodes")} | {one["status"] for one in self._get("deployments")}
+        states = {one["state"] for one in self._get("nodes")}
+        states |= {one["status"] for one in self._get("deployments") if one["name"] != "shop"}
+        for one in self._get("deployments/shop/services") or [{"name": "", "status": "unknown"}]:
+            is_full = one["name"] == "web" and self.has_full_nodes(one["replicas"])
+            states.add("ready" if is_full else one["status"])
         if states - {"rolled-back"} != {"ready"}:
             return {}
         leader = next((one["name"] for one in self._get("nodes") if one["is_leader"]), "node-1" * (self.servers == 1))
@@ -294,6 +362,15 @@ class RealWorld(World):
         machine.inside("sh", "-c", script)
         _signal(find_processes(machine, "postgres -D"), signal.SIGKILL)
 
+    async def break_database(self, name: str) -> None:
+        """Destroy PostgreSQL's control file, as a bad sector would. `repair` puts it back if it is still there."""
+        machine = self.machines[name]
+        processes = find_processes(machine, "postgres")
+        _signal(processes, signal.SIGSTOP)
+        machine.inside("sh", "-ec", f"cd {machine.data}/{CONTROL}; cp -p pg_control kept; : >pg_control")
+        _signal(processes, signal.SIGKILL)
+        self._broken.add(name)
+
     async def hang_disk(self, name: str) -> None:
         self._disks[name].hang()
 
@@ -371,6 +448,9 @@ class RealWorld(World):
         self._join(self._cuts)
         for disk in self._disks.values():
             disk.thaw()
+        while self._broken:
+            machine = self.machines[self._broken.pop()]
+            machine.inside("sh", "-c", f"! cd {machine.data}/{CONTROL} || mv kept pg_control")
         while self._frozen:
             self.thawed_at.append(time.monotonic())
             _signal(self._frozen.popitem()[1], signal.SIGCONT)
@@ -384,12 +464,13 @@ class RealWorld(World):
 
 @contextlib.contextmanager
 def real_world(
-    history: History, limits: NodeLimits = QUICK, programs: dict[str, Path] | None = None
+    history: History, limits: NodeLimits = QUICK, programs: dict[str, Path] | None = None, preparation: str = ""
 ) -> Iterator[RealWorld]:
     """Yield a running cluster. `programs`: the checkouts of machines that run another release."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zl-failover-", dir="/var/tmp")))
         world = RealWorld(history, limits, stack.enter_context(cluster_of(sum(LAYOUTS[history.layout]))), folder)
+        world.preparation = preparation
         for name, machine in world.machines.items():
             machine.program = (programs or {}).get(name, machine.program)
         world.start(stack)

@@ -10,7 +10,7 @@ from typing import Any
 from rig.data.row_client import Ack, longest_pause_s
 
 from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, SNAPSHOTS, WITH_TWO_MACHINES, History, Step
-from zlayer.config import NodeLimits
+from zlayer.config import NodeLimits, SchedulerLimits
 
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
 SETTLE_S = 600.0
@@ -23,6 +23,12 @@ UNREPORTED_S = 60.0  # for so long, clients may be unable to write without a pro
 REPLICATION_LAG_S = 2.0
 JUMP_S = 3600.0
 HUNG_DISK_S = 60.0  # until writes resume with a synchronous standby
+EXITING_S = 180.0  # the same, if the database no longer starts
+# A full node has room for six replicas of `web`, and a little more for small services. The database takes two places.
+PLACES = 6
+SPARE_PLACES = 0.4
+DATABASE_PLACES = 2
+WEB_HOST = "shop.test"
 
 
 class ViolationError(Exception):
@@ -38,10 +44,13 @@ class World(abc.ABC):
         self.names = [f"node-{number + 1}" for number in range(self.servers + workers)]
         self.limits = limits
         self.is_synchronous = history.is_synchronous  # in the file
+        self.app = history.app
+        self.memory_bytes = 0  # of each node
         self.max_connections = 100  # the user's last setting
         self.placement: dict[str, Any] = {}  # of the database
         self.acks: list[Ack] = []
         self.beats: list[Ack] = []  # moments at which the singleton ran; `client` is its machine
+        self.web_beats: list[Ack] = []  # the same for the replicas of `web`
         self.thawed_at: list[float] = []
         self.snapshot_age_s = 20.0
         self.erased: set[int] = set()  # rows that a return to snapshots has taken from every disk
@@ -59,7 +68,28 @@ class World(abc.ABC):
             "placement": self.placement,
             "backup": {"schedule": "never", "method": "files"},
             "standby": {"synchronous": True} if self.is_synchronous else {},
+            "resources": self._take_places(DATABASE_PLACES) if self.app.web else {},
         } | ({"command": {"entrypoint": ["false"]}} if is_broken else {})
+
+    def web(self) -> dict[str, Any]:
+        """Return the size and the scale of the service `web`. Its `max` is more than the nodes can hold."""
+        free = PLACES * len(self.names) - 2 * DATABASE_PLACES
+        most = free + 2
+        scales = {
+            "rps": {"min": 2, "max": most, "targets": {"rps": 1}},
+            "concurrency": {"min": 2, "max": most, "targets": {"concurrency": 3}},
+            # With more, a machine that returns could lack the room for a standby
+            "replicas": {"mode": "fixed", "replicas": free - PLACES + len(self.names) - 2},
+        }
+        return {"resources": self._take_places(1), "scale": scales[self.app.web]}
+
+    def has_full_nodes(self, ready: int) -> bool:
+        """Return whether so many replicas of an autoscaled `web` fill the nodes, so that the others wait for ever."""
+        return self.app.web != "replicas" and ready >= PLACES * len(self.names) - 2 * DATABASE_PLACES
+
+    def _take_places(self, count: int) -> dict[str, str]:
+        place_bytes = self.memory_bytes * SchedulerLimits().memory_overcommit / (PLACES + SPARE_PLACES)
+        return {"memory": f"{count * (int(place_bytes) >> 20)}Mi"}
 
     @abc.abstractmethod
     async def repair(self, name: str) -> None:
@@ -269,7 +299,7 @@ def check_deadlines(world: World, episode: Episode) -> Iterator[str]:
 
 def check_reasons(world: World, episode: Episode) -> Iterator[str]:
     step, has_moved = episode.steps[0], episode.after.roles["primary"] != episode.roles["primary"]
-    reasons = (*{*FAULTS} - {"restart_control"}, *SNAPSHOTS, "fill_disk", "drain")
+    reasons = (*{*FAULTS} - {"restart_control"}, *SNAPSHOTS, "fill_disk", "drain", "break_database")
     if episode.has_failed_over and not episode.has(*reasons):
         yield "a failover has no reason"
     if has_moved and not episode.has_failed_over and not episode.has("drain", "restore"):
@@ -293,8 +323,17 @@ def check_broken_disk(world: World, episode: Episode) -> Iterator[str]:
                 yield f"writes resume too late after a fault of a disk: after {pause_s:.0f} s on {client}"
 
 
+def check_broken_database(world: World, episode: Episode) -> Iterator[str]:
+    """A synchronous standby takes over from a database that no longer starts."""
+    if episode.steps[0].action == "break_database" and episode.standby.get("is_synchronous"):
+        for client in world.names:
+            if (pause_s := longest_pause_s(world.acks, client, episode.begun_at, episode.step_ends[0])) > EXITING_S:
+                yield f"writes resume too late after the database's last start: after {pause_s:.0f} s on {client}"
+
+
 def check_predictions(world: World, episode: Episode) -> Iterator[str]:
-    """The loss of one machine is never worse than `cluster status` has said just before."""
+    """The loss of one machine is never worse than `cluster status` has said just before: writes resume in the predicted
+    time, or it has said that they would not."""
     for number, (at, dependents) in episode.predictions.items():
         name, span = episode.roles[episode.steps[number].role], (at, episode.step_ends[number])
         said = {one["subject"]: one for one in dependents}
@@ -307,6 +346,9 @@ def check_predictions(world: World, episode: Episode) -> Iterator[str]:
             "shop/db": max(longest_pause_s(world.acks, client, *span) for client in {*world.names} - {name}),
             "shop/one": longest_pause_s(beats, "", *span),
         }
+        if any(at - UNNOTICED_S < beat.at <= at for beat in world.web_beats):
+            others = [beat._replace(client="") for beat in world.web_beats if returns or beat.client != name]
+            pauses_s["shop/web"] = longest_pause_s(others, "", *span)
         if not any(at - UNNOTICED_S < ack.at <= at for ack in world.acks):
             del pauses_s["shop/db"]  # it was down before, such as while it waits for its standby after a boot
         for service, pause_s in pauses_s.items():
@@ -335,6 +377,7 @@ CHECKS = (
     check_rows,
     check_reasons,
     check_broken_disk,
+    check_broken_database,
     check_predictions,
 )
 

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from rig.data.row_client import Ack
 from rig.specs import deployment
 
-from histories.failover.rules import ViolationError, World, play
+from histories.failover.rules import ViolationError, World, play, settle
+from histories.failover.simulated_app import count_traffic, hold_connections
 from histories.failover.simulated_machine import PIDS, Machine, Postgres
 from histories.failover.simulated_site import SimulatedSite
 from histories.failover.steps import History
@@ -26,13 +27,17 @@ from histories.simulated_nodes import Folder, Replica, Target
 from histories.simulated_server import CONFIG, DATA, Server, Style
 from histories.virtual_time import START, VirtualClock, VirtualLoop
 from zlayer.config import SpecLimits
+from zlayer.control.diagnosis.observed_core import ObservedDeployment
 from zlayer.control.dispatch import StoreUpstream
 from zlayer.control.members.view import SINGLE_SERVER, view_of
 from zlayer.control.members.voters_core import Member
+from zlayer.control.status.status_core import is_settled
 from zlayer.data import Standbys
 from zlayer.data.standby.standby_commits import CommitsStep
 from zlayer.errors import ZlayerError
 from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.api import DeploymentProgress
+from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.election import LeaderRecord
 from zlayer.model.node import NodeRecord, NodeStats
@@ -45,7 +50,9 @@ TICK_S = 1.0
 ELECTION_S = 3.0
 RECORDS_PER_TICK = 12  # a standby that is behind catches up slowly
 LOOK_S = 60.0  # until the leader has looked at a standby that has returned from a snapshot
+SURGE_S = 150.0  # for so long after the last commit, the proxies report each second
 KEY = ("shop", "db")
+SEED_TEXT = "History(layout={!r}, is_synchronous={!r}, episodes={!r})"  # each app meets the same timing
 
 
 class SimulatedWorld(World):
@@ -53,7 +60,9 @@ class SimulatedWorld(World):
 
     def __init__(self, history: History, folder: Path) -> None:
         super().__init__(history, CONFIG.nodes)
-        self._chance, self._clock, self._records = random.Random(repr(history)), VirtualClock(), Records()
+        self._chance = random.Random(SEED_TEXT.format(*history))
+        self._clock, self._records = VirtualClock(), Records()
+        self.memory_bytes = 2**31 if self.app.web else 2**34
         store, target = MemoryStore(self._records), Target()
         self.tables = Tables(store)
         self.cache = WatchCache(store, self.tables.watched, self._clock, CONFIG.store, CONFIG.loop)
@@ -62,7 +71,7 @@ class SimulatedWorld(World):
         for number, name in enumerate(self.names):
             role, sizes = (
                 "server" if number < self.servers else "worker",
-                {"cpu_millicores": 4000, "memory_bytes": 2**34},
+                {"cpu_millicores": 4000, "memory_bytes": self.memory_bytes},
             )
             record = NodeRecord(id=name, name=name, version="0", role=role, editions=KNOWN, **sizes)
             record = replace(record, is_fenced=role == "server")
@@ -76,6 +85,7 @@ class SimulatedWorld(World):
         self._routed: set[int] = set()  # the pids of primaries
         self._restored: set[str] = set()  # the machines that have got their snapshots
         self._restored_at = 0.0
+        self._broken: list[Postgres] = []
         self._stored_at_snapshot: dict[str, bytes] = {}
         self._site: SimulatedSite | None = None
         self._commands: list[asyncio.Task[object]] = []
@@ -95,6 +105,10 @@ class SimulatedWorld(World):
         await self._send()
         await asyncio.sleep(20)
         await self.server.backups.create(*KEY)
+        if self.app.web:
+            await settle(self)
+            await self._send()
+            await asyncio.sleep(60)
 
     # -- network and store ---------------------------------------------------------------------------------------------
 
@@ -141,6 +155,8 @@ class SimulatedWorld(World):
             await self.name_leader(self._leader)
             self._elected_at, ahead_s = self.now(), self.machines[self._leader].steady_ahead_s
             self.server = Server(self._records, self.cache, self.machines, Style("files", False), [], ahead_s)
+            if self.app.web:
+                self.server.start_scaling()
         for machine in self.machines.values():
             machine.is_cut = not (
                 self._leader and machine.fence and self._is_linked(machine, self.machines[self._leader])
@@ -181,9 +197,13 @@ class SimulatedWorld(World):
         fence.servers.record_answer(self.now())
         health = machine.disk_health
         disk = {"full_disk": full, "failed_disk": health.why * health.has_failed, "is_disk_suspect": health.is_suspect}
-        if (stats := self._find_stats(machine)) is None or replace(stats, **disk) != stats:
+        disk["is_disk_recovering"] = health.is_recovering
+        stats, traffic = self._find_stats(machine), self._count_traffic(machine)
+        has_other_traffic = stats and traffic and traffic.allocations != (stats.traffic and stats.traffic.allocations)
+        is_surging = traffic and any(one.open for one in traffic.allocations) and self._paused_s() < SURGE_S
+        if stats is None or replace(stats, **disk) != stats or has_other_traffic or is_surging:
             stats = NodeStats(node=machine.name, at=machine.steady_time, routing_revision=10**9, **disk)
-            await self.tables.stats.put(machine.name, stats)
+            await self.tables.stats.put(machine.name, replace(stats, traffic=traffic))
         # An agent writes each step down before it takes it
         if not machine.is_up or machine.idle_at == self.cache.revision or machine.disk in ("hung", "slow"):
             return
@@ -203,6 +223,16 @@ class SimulatedWorld(World):
         if changed := [one for one in statuses if not self._is_stored(one)]:
             await fence.guard()
             await self._upstream.report_status(changed)
+
+    def _paused_s(self) -> float:
+        return self.now() - self.acks[-1].at if self.acks else 0.0
+
+    def _count_traffic(self, machine: Machine) -> Traffic | None:
+        if self.app.web in ("", "replicas"):
+            return None
+        linked = [one for one in self.machines.values() if self._is_linked(machine, one)]
+        replicas = [running.id for one in linked for running in one.list_running() if running.service.name == "web"]
+        return count_traffic(replicas, 1 / len(self.machines), self._paused_s(), machine.steady_time)
 
     def _is_stored(self, status: AllocationStatus) -> bool:
         stored = self.cache.find(self.tables.status, status.id).value
@@ -227,6 +257,9 @@ class SimulatedWorld(World):
         if replica.service.volumes:
             folder = machine.open(replica.volume)
             if machine.is_full or machine.disk or replica.service.command.entrypoint or folder is None:
+                machine.stop(replica, "ended")
+                return
+            if folder.system_id and machine.database(folder).is_broken:
                 machine.stop(replica, "ended")
                 return
             if replica.service.follows and not self._copy_primary(machine, replica, folder):
@@ -284,9 +317,13 @@ class SimulatedWorld(World):
                 if not own.names or (own.standby and len(own.standby.log) >= position):
                     del own.waiting[client]
                     self.acks.append(Ack(row, client, replica.status.pid, sent_at, now))
+        for *_, own in self._list_reachable():
+            hold_connections(self.app, own)
         for name, machine in self.machines.items():
             pids = (one.pid for one in machine.list_running() if one.service.name == "one" and machine.is_up)
             self.beats += [Ack(0, name, pid, now, now) for pid in pids]
+            if machine.is_up and any(one.service.name == "web" for one in machine.list_running()):
+                self.web_beats.append(Ack(0, name, 0, now, now))
         self._check_record()
 
     def replicate(self) -> None:
@@ -334,7 +371,11 @@ class SimulatedWorld(World):
     async def _send(self, *, is_broken: bool = False, without: str = "", **more: object) -> None:
         one = {"image": {"name": "app:1"}, "placement": {"singleton": True}}
         db = self.database("database:17", self._change, is_broken=is_broken) | more
-        text = deployment("shop", db={key: value for key, value in db.items() if key != without}, one=one)
+        services = {"db": {key: value for key, value in db.items() if key != without}, "one": one}
+        if self.app.web and self.acks:  # once the database and its standby have their nodes
+            endpoint = {"name": "http", "protocol": "http", "port": 8080}
+            services["web"] = {"image": {"name": "app:1"}, "endpoints": [endpoint], **self.web()}
+        text = deployment("shop", **services)
         spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()
         await self._type(lambda server: server.admission.admit(spec))
 
@@ -357,13 +398,14 @@ class SimulatedWorld(World):
         if db.command.entrypoint or not is_current:
             await self._send()  # the operator repeats a deploy that was refused or rolled back
         is_busy = self.cache.snapshot(self.tables.outages) or not all(task.done() for task in self._commands)
-        if (
-            is_busy
-            or not self.server
-            or not all(self.server.deployments.get(one.name).is_settled for one in self.server.deployments.list())
-        ):
+        if is_busy or not self.server or not all(map(self._is_settled, self.server.deployments.observe_all())):
             return {}
         return {"primary": self._find_home(), "leader": self._leader}
+
+    def _is_settled(self, observation: tuple[ObservedDeployment, DeploymentProgress]) -> bool:
+        observed, progress = observation
+        services = [one for one in progress.services if not (one.name == "web" and self.has_full_nodes(one.replicas))]
+        return is_settled(observed.record, services)
 
     async def read_database(self, *, of_standby: bool = False) -> tuple[set[int], int] | None:
         found = self.list_databases("shop-db-standby" if of_standby else "shop")
@@ -424,6 +466,12 @@ class SimulatedWorld(World):
         for replica in machine.replicas.values():
             if replica.folder is not None:
                 machine.stop(replica, "ended")
+
+    async def break_database(self, name: str) -> None:
+        for machine, replica, own in list(self.list_databases()):
+            self._broken.append(own)
+            own.is_broken = True
+            machine.stop(replica, "ended")
 
     async def hang_disk(self, name: str) -> None:
         self.machines[name].disk, self.machines[name].answers_without_disk = "hung", self._chance.random() < 0.5
@@ -487,6 +535,8 @@ class SimulatedWorld(World):
 
     async def repair(self, name: str) -> None:
         self.cuts.clear()
+        while self._broken:
+            self._broken.pop().is_broken = False
         for machine in self.machines.values():
             self.thawed_at += [self.now()] * machine.is_frozen
             machine.is_on = machine.wants_control = True

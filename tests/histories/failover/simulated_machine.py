@@ -23,6 +23,7 @@ from zlayer.node.agent.fence import Fence, _WatchList
 from zlayer.node.agent.node_fence import CONTACT_COMMAND, NodeFence, Running
 from zlayer.node.runtime.protocol import ExecResult
 
+TOO_MANY = b"psql: error: connection to server failed: FATAL:  sorry, too many clients already"
 PIDS = itertools.count(1)
 SLOW_TICKS = 70  # between two flushes of a slow disk
 _NAMES = ("prepare", "watch", "inspect", "probe", "promote", "read_part", "write_parts", "shut_down", "last_shutdown")
@@ -47,9 +48,11 @@ class Postgres:
     setting: int = 100  # `max_connections` in the files
     limit: int = 100  # in effect
     least: int = 100  # in the control file
+    connections: int = 0  # that the app holds
     digest: str = "-"
     replayed: int = 0
     started_at: int = 0  # the end of the log at the last start
+    is_broken: bool = False  # it exits at each start
     refuses_standby: bool = False
     shut_down_at: float = 0.0  # if the log ends with a shutdown
     standby: "Postgres | None" = None  # connected
@@ -168,7 +171,8 @@ class Machine(Node):
         """Do what the agent and the watcher do. Each replica uses its whole grace period."""
 
         async def run(allocation: str, argv: tuple[str, ...]) -> str:
-            return self._answer(self.replicas[allocation], COMMANDS[argv], {}) if allocation in self.replicas else ""
+            replica = self.replicas.get(allocation)
+            return self._answer(replica, COMMANDS[argv], {}) if replica and self._can_connect(replica, argv) else ""
 
         due = {pid for one in self._files.values() if one.kill_at <= now for pid in one.processes}
         if (fence := self.fence) and asks:
@@ -188,7 +192,7 @@ class Machine(Node):
             own = self.database(replica.folder)
             if cause == "stopped" and own.standby is not None and len(own.standby.log) == len(own.log):
                 own.standby.shut_down_at = VirtualClock(self.ahead_s).now()
-            own.standby, own.waiting = None, {}
+            own.standby, own.waiting, own.connections = None, {}, 0
         self.closed_at.pop(replica.status.pid, None)
         ended = ExitRecord(code=1, at=now, cause=cause)
         replica.folder = None
@@ -204,7 +208,15 @@ class Machine(Node):
             return super()._handle(kind, work)
         if COMMANDS[work.argv] == "change" and work not in self.changes:
             self.changes.append(work)
-        return [ExecResult(0, self._answer(self._find_replica(work), COMMANDS[work.argv], work.env).encode(), b"")]
+        replica = self._find_replica(work)
+        if not self._can_connect(replica, work.argv):
+            return [ExecResult(2, b"", TOO_MANY)]
+        return [ExecResult(0, self._answer(replica, COMMANDS[work.argv], work.env).encode(), b"")]
+
+    def _can_connect(self, replica: Replica, argv: tuple[str, ...]) -> bool:
+        """The app is a superuser, so it also takes the reserved connections. Replication has its own limit."""
+        own = self.database(replica.folder) if replica.folder is not None else None
+        return own is None or own.connections < own.limit or "replication=database" in " ".join(argv)
 
     def _answer(self, replica: Replica, command: str, env: dict[str, str]) -> str:
         if (folder := replica.folder) is None:
@@ -236,7 +248,7 @@ class Machine(Node):
             case "read":
                 state = {"position": end, "flushed": flushed, "is_awaited": bool(own.names and own.standby)}
                 state |= {"system_id": str(folder.system_id), "timeline": 1, "started_at": own.started_at}
-                state |= {"is_flushing": not self.can_flush}
+                state |= {"is_flushing": not self.can_flush, "is_exhausted": own.connections >= own.limit}
                 return msgspec.json.encode({"names": own.names, "saved_names": own.names, **state}).decode()
         lacking = f"max_connections={own.least}" if own.limit < own.least else "-"
         slot = f"{'streaming' if own.standby else '-'} 0 {'reserved' if own.slot else 'lost'}"

@@ -58,7 +58,7 @@ class SimulatedSite:
             return any(self._is_linked(machine, other) for other in others)
 
         replica = SimpleNamespace(
-            state=SimpleNamespace(assignment=_REPLICA), status=lambda: SimpleNamespace(is_ready=True)
+            state=SimpleNamespace(assignment=_REPLICA), status=lambda: SimpleNamespace(is_ready=True, healthy_since=0.0)
         )
         replicas = {"web": replica} if machine is self._home else {}
         isolation = Isolation(

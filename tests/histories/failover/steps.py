@@ -31,7 +31,10 @@ SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot", "boot_all_snapshots")
 CLOCK_JUMPS = ("set_clock_ahead", "set_clock_back")
 BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap", *CLOCK_JUMPS)
 WITH_TWO_MACHINES = ("cut_pair", "lose_private_network")
+POOLS = ("fixed", "growing", "idle")
+WEB_SCALES = ("", "rps", "concurrency", "replicas")
 LONG = 1.5  # every deadline of fencing has passed
+EXITING = 5.0  # a database has kept exiting for long enough, also with the short deadlines of real histories
 
 
 class Step(NamedTuple):
@@ -43,15 +46,27 @@ class Step(NamedTuple):
     other: str = "standby"  # the second machine of an action of `WITH_TWO_MACHINES`
 
 
+class App(NamedTuple):
+    """How the database's app reacts to a pause."""
+
+    # fixed: one connection on each machine. growing: requests keep arriving, and each opens a connection if all are
+    # busy. idle: the pools hold every connection all the time
+    pool: str = "fixed"
+    # The target by which the service `web` scales, or `replicas` for a fixed number. With that service, the nodes are
+    # so full that the others cannot hold everything of a lost one. Empty: there is no such service
+    web: str = ""
+
+
 class History(NamedTuple):
     """What happens to one cluster."""
 
     layout: str
     is_synchronous: bool
     episodes: tuple[tuple[Step, ...], ...]
+    app: App = App()
 
 
-def make_history(seed: int) -> History:
+def make_history(seed: int, *, has_app: bool = True) -> History:
     chance = random.Random(seed)
 
     def draw(*, is_last: bool) -> Step:
@@ -68,4 +83,9 @@ def make_history(seed: int) -> History:
     episodes += (broken,)
     if seed % 5 == 1:
         episodes += ((Step("lose_private_network", chance.choice(ROLES), 0.0, chance.choice(ROLES)),),)
-    return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes)
+    app = App(chance.choice(POOLS), chance.choice(WEB_SCALES)) if has_app else App()
+    if app != App():  # the usual faults seldom lose a machine of a healthy cluster
+        episodes = ((Step("power_off", chance.choice(("primary", "standby"))),), *episodes)
+    if has_app and seed % 5 == 3:
+        episodes += ((Step("break_database", pause=EXITING),),)
+    return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes, app)
