@@ -60,4 +60,4 @@ def test_quadratic_work_is_distinguished_from_linear_work() -> None:
 
     assert_linear(prepare_search(set), 5000)
     with pytest.raises(AssertionError, match="grows faster than its input"):
-        assert_linear(prepare_search(list), 5000)
+        assert_linear(prepare_search(list), 15000)
