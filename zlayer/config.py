@@ -248,6 +248,8 @@ class ProxyLimits(msgspec.Struct, frozen=True):
     # which implementation encrypts TLS 1.3 after the handshake (docs/proxy.md, "TLS")
     tls_records: Literal["own", "libssl"] = "own"
     cache_memory_mib: int = 0  # for stored responses; 0: a quarter of the worker's limit. At most half of it
+    # of public TCP listeners. `bbr` replaces only cubic and Reno, and only if the kernel has it
+    congestion_control: Literal["bbr", "machine"] = "bbr"
 
 
 class ApiLimits(msgspec.Struct, frozen=True):

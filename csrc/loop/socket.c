@@ -11,6 +11,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#define CONGESTION_NAME_BYTES 16 /* TCP_CA_NAME_MAX */
+
 bool zl_address_eq(const struct zl_address *a, const struct zl_address *b) {
     return a->family == b->family && a->port == b->port && a->is_udp == b->is_udp &&
            memcmp(a->ip, b->ip, sizeof a->ip) == 0;
@@ -191,16 +193,40 @@ static bool is_loopback(const struct zl_address *address) {
     return address->family == 4 ? address->ip[0] == 127 : memcmp(address->ip, LOOPBACK6, sizeof LOOPBACK6) == 0;
 }
 
+/* Write the socket's congestion control to `name`; empty if it is unknown. */
+static void read_congestion(int fd, char name[CONGESTION_NAME_BYTES]) {
+    socklen_t name_bytes = CONGESTION_NAME_BYTES - 1;
+    memset(name, 0, CONGESTION_NAME_BYTES);
+    if (getsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name, &name_bytes) == -1)
+        name[0] = '\0';
+}
+
 /* Avoid BBR for clients on this machine. BBR distributes sending over time, with a timer for every 64 KiB. Locally
  * there is no queue that this could keep short, and the timers take longer than sending the bytes. Other algorithms
  * that the administrator has chosen are kept. */
 static void avoid_bbr(int fd) {
-    char name[16] = ""; /* TCP_CA_NAME_MAX */
-    socklen_t name_bytes = sizeof name - 1;
-    if (getsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name, &name_bytes) == -1 || strncmp(name, "bbr", 3) != 0)
+    char name[CONGESTION_NAME_BYTES];
+    read_congestion(fd, name);
+    if (strncmp(name, "bbr", 3) != 0)
         return;
     if (setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "cubic", 5) == -1)
         setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "reno", 4); /* available in every kernel and for every user */
+}
+
+/* Cubic and Reno, the defaults of distributions, take each lost packet for congestion. That slows down visitors on
+ * Wi-Fi and mobile networks, which lose packets for other reasons. Any other default is the administrator's choice. */
+void zl_socket_choose_congestion(int fd, const struct zl_address *address, bool prefers_bbr) {
+    char usual[CONGESTION_NAME_BYTES], current[CONGESTION_NAME_BYTES];
+    int fresh = is_loopback(address) ? -1 : make_socket(address, false, false);
+    if (fresh == -1)
+        return;
+    read_congestion(fresh, usual);
+    close(fresh);
+    bool is_loss_based = strcmp(usual, "cubic") == 0 || strcmp(usual, "reno") == 0;
+    const char *wanted = prefers_bbr && is_loss_based ? "bbr" : usual;
+    read_congestion(fd, current);
+    if (strcmp(current, wanted) != 0) /* with CAP_NET_ADMIN, the kernel loads the module; ENOENT: it has none */
+        setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, wanted, (socklen_t)strlen(wanted));
 }
 
 int zl_socket_listen(const struct zl_address *address, bool is_freebind, bool is_first, int backlog) {

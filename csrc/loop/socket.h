@@ -40,6 +40,11 @@ size_t zl_socket_local_host(int fd, char out[ZL_ADDRESS_TEXT_BYTES + 2]);
  * because its pacing slows them down. */
 int zl_socket_listen(const struct zl_address *address, bool is_freebind, bool is_first, int backlog);
 
+/* Choose the congestion control that a public TCP listener passes on to new connections: BBR if `prefers_bbr`, the
+ * machine's default is cubic or Reno, and the kernel has BBR; otherwise that default. Loopback addresses keep theirs.
+ */
+void zl_socket_choose_congestion(int fd, const struct zl_address *address, bool prefers_bbr);
+
 /* Start to connect. The connection is complete when the descriptor becomes writable, possibly at once; SO_ERROR has the
  * result. */
 int zl_socket_connect(const struct zl_address *address);

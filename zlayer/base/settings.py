@@ -181,6 +181,15 @@ SETTINGS = (
         is_live=True,
     ),
     Setting(
+        "--congestion-control",
+        "proxy.congestion_control",
+        "TCP congestion control of public ports: BBR in place of cubic or Reno, or always the machine's default.",
+        "bbr",
+        "choice",
+        choices=("bbr", "machine"),
+        is_live=True,
+    ),
+    Setting(
         "--allow-capability",
         "policy.capabilities",
         "A capability that services may add; ALL: every capability.",

@@ -312,6 +312,7 @@ def setting_effects(node: Node) -> Effects:
         "log_format": update_logging,
         "proxy.threads": update_dataplane,
         "proxy.tls_records": update_dataplane,
+        "proxy.congestion_control": update_dataplane,
     }
 
 

@@ -159,8 +159,9 @@ enum zl_control_worker_flags {
     ZL_CONTROL_WORKER_CONFINED = 2, /* the worker's system calls are filtered by seccomp */
     /* The worker was told to use its own TLS records, but their self-test failed: it uses libssl's. */
     ZL_CONTROL_WORKER_TLS_REFUSED = 4,
-    ZL_CONTROL_WORKER_SWITCHES = 8,       /* the supervisor and a ready worker read ZL_SWITCHES_VERSION */
-    ZL_CONTROL_WORKER_READS_UNREADY = 16, /* the same for ZL_UNREADY_VERSION */
+    ZL_CONTROL_WORKER_SWITCHES = 8,          /* the supervisor and a ready worker read ZL_SWITCHES_VERSION */
+    ZL_CONTROL_WORKER_READS_UNREADY = 16,    /* the same for ZL_UNREADY_VERSION */
+    ZL_CONTROL_WORKER_READS_CONGESTION = 32, /* the same for ZL_CONGESTION_VERSION */
 };
 
 static_assert(sizeof(struct zl_control_head) == 16, "another process writes it");

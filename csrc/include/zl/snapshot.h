@@ -37,6 +37,8 @@
 #define ZL_RELEASE_VERSION 1u
 /* Version of ZL_BACKEND_DISTANCE. Builds without it refuse a snapshot that has a distance. */
 #define ZL_DISTANCE_VERSION 1u
+/* Version of ZL_LISTENER_NO_BBR. Builds without it refuse a snapshot that has it. */
+#define ZL_CONGESTION_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -144,6 +146,7 @@ enum {
     ZL_LISTENER_TLS = 2,      /* HTTP only: every connection starts with a ClientHello */
     ZL_LISTENER_PROXY_IN = 8, /* connections from `prefixes` start with a PROXY protocol header; others are closed */
     ZL_LISTENER_UNREADY = 32, /* /.zlayer/ready fails, so that load balancers avoid this node */
+    ZL_LISTENER_NO_BBR = 64,  /* a public listener keeps the machine's congestion control */
 };
 
 /* struct: '<16sHBBIIIIIIIII8x' = 64 bytes. Unique by family, address, port, and whether it is UDP.

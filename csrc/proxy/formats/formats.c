@@ -30,10 +30,11 @@ static const struct format {
     {"unready", ZL_UNREADY_VERSION},
     {"release", ZL_RELEASE_VERSION},
     {"distance", ZL_DISTANCE_VERSION},
+    {"congestion", ZL_CONGESTION_VERSION},
 };
 enum {
     COUNT = sizeof FORMATS / sizeof *FORMATS,
-    NAMES = COUNT - 10,
+    NAMES = COUNT - 11,
     HIDDEN,
     RULES,
     BACKENDS,
@@ -42,7 +43,8 @@ enum {
     SWITCHES,
     UNREADY,
     RELEASE,
-    DISTANCE
+    DISTANCE,
+    CONGESTION
 };
 
 int zl_formats_text(char *out, size_t capacity) {
@@ -74,9 +76,9 @@ static bool has_switches(const struct zl_snapshot *s) {
     return false;
 }
 
-static bool is_unready(const struct zl_snapshot *s) {
+static bool has_listener_flag(const struct zl_snapshot *s, uint32_t flag) {
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_LISTENERS); i++)
-        if ((s->listeners[i].flags & ZL_LISTENER_UNREADY) != 0)
+        if ((s->listeners[i].flags & flag) != 0)
             return true;
     return false;
 }
@@ -106,14 +108,16 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_long_rules = served != NULL && zl_snapshot_has_long_rules(served);
     bool needs_cache = served != NULL && zl_snapshot_find_cache(served) != NULL;
     bool needs_switches = served != NULL && has_switches(served);
-    bool needs_unready = served != NULL && is_unready(served);
+    bool needs_unready = served != NULL && has_listener_flag(served, ZL_LISTENER_UNREADY);
     bool needs_release = served != NULL && has_release_hints(served);
     bool needs_distance = served != NULL && has_distance(served);
+    bool needs_congestion = served != NULL && has_listener_flag(served, ZL_LISTENER_NO_BBR);
     for (int i = 0; i < COUNT; i++)
         if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&
             (i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
             (i != RULES || needs_rules) && (i != UNREADY || needs_unready) && (i != RELEASE || needs_release) &&
-            (i != DISTANCE || needs_distance) && !supports_format(text, &FORMATS[i]))
+            (i != DISTANCE || needs_distance) && (i != CONGESTION || needs_congestion) &&
+            !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;
 }

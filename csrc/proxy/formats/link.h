@@ -71,6 +71,7 @@ enum zl_link_traits {
     ZL_LINK_TLS_REFUSED = 8,    /* libssl carries the TLS records, because our own record layer failed its self-test */
     ZL_LINK_SWITCHES = 16,      /* reads snapshots with ZL_SWITCHES_VERSION */
     ZL_LINK_READS_UNREADY = 32, /* the same for ZL_UNREADY_VERSION */
+    ZL_LINK_READS_CONGESTION = 64, /* the same for ZL_CONGESTION_VERSION */
 };
 
 enum {

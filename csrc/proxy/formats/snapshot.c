@@ -180,8 +180,9 @@ static enum zl_snapshot_fault check_listener_hosts(const struct zl_snapshot *s, 
     return ZL_SNAPSHOT_GOOD;
 }
 
-#define LISTENER_FLAGS (uint32_t)(ZL_LISTENER_FREEBIND | ZL_LISTENER_TLS | ZL_LISTENER_PROXY_IN | ZL_LISTENER_UNREADY)
-#define UDP_FAMILY     100 /* added to the family, because TCP and UDP may use the same address and port */
+#define LISTENER_FLAGS                                                                                                 \
+    (uint32_t)(ZL_LISTENER_FREEBIND | ZL_LISTENER_TLS | ZL_LISTENER_PROXY_IN | ZL_LISTENER_UNREADY | ZL_LISTENER_NO_BBR)
+#define UDP_FAMILY 100 /* added to the family, because TCP and UDP may use the same address and port */
 
 /* Return whether the other fields of the listener are valid for its kind. */
 static bool is_listener_kind(const struct zl_snapshot *s, const struct zl_snapshot_listener *l) {

@@ -124,6 +124,16 @@ int zl_sockets_bind(struct zl_sockets *sockets, const struct zl_address *address
     return 0;
 }
 
+/* Only a change reaches the kernel: without the module, each request for BBR would run modprobe(8). */
+void zl_sockets_choose_congestion(struct zl_sockets *sockets, uint32_t index, enum zl_congestion congestion) {
+    struct zl_socket_group *group = &sockets->groups[index];
+    if (group->address.is_udp || group->is_freebind || group->congestion == congestion)
+        return;
+    group->congestion = (uint8_t)congestion;
+    for (uint32_t i = 0; i < group->count; i++)
+        zl_socket_choose_congestion(group->fds[i], &group->address, congestion == ZL_CONGESTION_BBR);
+}
+
 /* Attach a filter so that the kernel distributes connections over the group's first `threads` sockets only, by a hash
  * of the client's address and port: a flow stays at its socket. The offsets are those of an IPv4 header without options
  * and of an IPv6 header; other headers give another hash, which is also valid. A golden-ratio hash is used because a
@@ -164,6 +174,8 @@ static int widen_group(struct zl_socket_group *group, uint32_t used, uint32_t th
             close(fd);
             return ENOMEM;
         }
+        if (group->congestion == ZL_CONGESTION_BBR)
+            zl_socket_choose_congestion(fd, &group->address, true);
         group->fds[group->count - 1] = fd;
     }
     return 0;

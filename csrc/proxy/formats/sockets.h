@@ -14,12 +14,15 @@
 #define ZL_SOCKETS_NONE          UINT32_MAX
 #define ZL_SOCKETS_PER_GROUP_MAX 128u
 
+enum zl_congestion { ZL_CONGESTION_UNSET, ZL_CONGESTION_BBR, ZL_CONGESTION_MACHINE };
+
 struct zl_socket_group {
     struct zl_address address;
     bool is_used;
     bool is_freebind;
-    uint32_t count; /* number of sockets, at least zl_sockets.threads, in the order in which they were bound */
-    int *fds;       /* -1: no socket; owned */
+    uint8_t congestion; /* enum zl_congestion: what this process has chosen for the sockets */
+    uint32_t count;     /* number of sockets, at least zl_sockets.threads, in the order in which they were bound */
+    int *fds;           /* -1: no socket; owned */
 };
 
 struct zl_sockets {
@@ -42,6 +45,9 @@ int zl_sockets_adopt(struct zl_sockets *sockets, const struct zl_address *addres
 
 /* Bind one socket per thread. Return 0, or errno; then no socket is kept. */
 int zl_sockets_bind(struct zl_sockets *sockets, const struct zl_address *address, bool is_freebind);
+
+/* Choose the congestion control of a group's new connections. Ignores groups of UDP and of virtual addresses. */
+void zl_sockets_choose_congestion(struct zl_sockets *sockets, uint32_t index, enum zl_congestion congestion);
 
 /* Bind the additional sockets for a worker with this many threads. They get no connections before
  * zl_sockets_set_active. Return 0, or errno; then some of the sockets may exist. */

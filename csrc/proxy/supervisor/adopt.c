@@ -90,6 +90,7 @@ static int adopt_state(struct zl_supervisor *supervisor, struct orphan *orphan, 
     worker->is_tls_refused = (m->error & ZL_LINK_TLS_REFUSED) != 0;
     worker->takes_switches = (m->error & ZL_LINK_SWITCHES) != 0;
     worker->reads_unready = (m->error & ZL_LINK_READS_UNREADY) != 0;
+    worker->reads_congestion = (m->error & ZL_LINK_READS_CONGESTION) != 0;
     worker->start_ticks = zl_process_start_ticks(worker->pid);
     worker->started_ns = zl_clock_now_ns();
     worker->is_ready = true;

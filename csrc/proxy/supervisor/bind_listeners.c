@@ -23,6 +23,18 @@ static void record_failure(struct zl_supervisor *supervisor, struct zl_bind_fail
     bind_failures->count++;
 }
 
+/* Also for sockets that were adopted: an earlier release has bound them, or the setting has changed. */
+static void choose_congestion(struct zl_sockets *sockets, const struct zl_snapshot *snapshot) {
+    for (uint32_t i = 0; i < zl_snapshot_count(snapshot, ZL_SECTION_LISTENERS); i++) {
+        struct zl_address address = zl_snapshot_listener_address(&snapshot->listeners[i]);
+        bool is_kept = (snapshot->listeners[i].flags & ZL_LISTENER_NO_BBR) != 0;
+        bool is_public = (snapshot->listeners[i].flags & ZL_LISTENER_FREEBIND) == 0;
+        uint32_t index = is_public ? zl_sockets_find(sockets, &address) : ZL_SOCKETS_NONE;
+        if (index != ZL_SOCKETS_NONE)
+            zl_sockets_choose_congestion(sockets, index, is_kept ? ZL_CONGESTION_MACHINE : ZL_CONGESTION_BBR);
+    }
+}
+
 void zl_bind_listeners(struct zl_supervisor *supervisor, struct zl_bind_failures *bind_failures) {
     struct zl_snapshot snapshot;
     *bind_failures = (struct zl_bind_failures){0};
@@ -41,4 +53,5 @@ void zl_bind_listeners(struct zl_supervisor *supervisor, struct zl_bind_failures
         else
             record_failure(supervisor, bind_failures, i, &address, error);
     }
+    choose_congestion(&supervisor->sockets, &snapshot);
 }

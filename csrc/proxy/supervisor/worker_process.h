@@ -23,9 +23,10 @@ struct zl_worker_process {
     bool is_confined;
     /* libssl carries the worker's TLS records, because the self-test of our own record layer failed */
     bool is_tls_refused;
-    bool takes_switches; /* ZL_LINK_SWITCHES */
-    bool reads_unready;  /* ZL_LINK_READS_UNREADY */
-    bool is_applying;    /* draining: the worker has not replied to the last snapshot yet */
+    bool takes_switches;   /* ZL_LINK_SWITCHES */
+    bool reads_unready;    /* ZL_LINK_READS_UNREADY */
+    bool reads_congestion; /* ZL_LINK_READS_CONGESTION */
+    bool is_applying;      /* draining: the worker has not replied to the last snapshot yet */
     /* this build cannot read the worker's snapshot, so the worker is replaced when the next snapshot arrives */
     bool has_unreadable_snapshot;
     uint64_t start_ticks;

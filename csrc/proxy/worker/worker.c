@@ -519,7 +519,7 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
         return ZL_ENOMEM;
     bool is_right = p->tls.has_own_records;
     p->traits = !options->has_own_records ? ZL_LINK_TLS_LIBSSL : !is_right ? ZL_LINK_TLS_REFUSED : 0;
-    p->traits |= ZL_LINK_APPLIES_WHILE_DRAINING | ZL_LINK_SWITCHES | ZL_LINK_READS_UNREADY;
+    p->traits |= ZL_LINK_APPLIES_WHILE_DRAINING | ZL_LINK_SWITCHES | ZL_LINK_READS_UNREADY | ZL_LINK_READS_CONGESTION;
     p->tls.has_own_records = is_right && options->has_own_records;
     if (zl_privileges_drop(options->uid, options->gid) == -1)
         return ZL_EIO;

@@ -79,6 +79,11 @@ class Reply(msgspec.Struct, frozen=True):
         return bool(self.worker_flags & layout.CONTROL_WORKER_READS_UNREADY)
 
     @property
+    def reads_congestion(self) -> bool:
+        """Whether supervisor and worker read snapshots that keep the machine's congestion control."""
+        return bool(self.worker_flags & layout.CONTROL_WORKER_READS_CONGESTION)
+
+    @property
     def has_own_records(self) -> bool:
         """Whether the worker itself encrypts TLS 1.3 records; otherwise libssl does."""
         is_refused = bool(self.worker_flags & layout.CONTROL_WORKER_TLS_REFUSED)

@@ -71,6 +71,7 @@ class Delivery:
         self._takes_hints = True  # the same for `without_balancing_hints`
         self._takes_switches = True  # the same for `without_switches`
         self._reads_unready = True  # the same for `Routing.is_ready`
+        self._reads_congestion = True  # the same for `ProxyLimits.congestion_control`
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
@@ -83,10 +84,17 @@ class Delivery:
         """Set what the next call delivers."""
         self.routing, self._certificates, self._names = routing, certificates, names
 
-    def reset(self, *, is_first: bool, takes_switches: bool = True, reads_unready: bool = True) -> None:
+    def set_limits(self, limits: ProxyLimits) -> None:
+        """Set the limits of the next snapshot."""
+        self._limits = limits
+
+    def reset(
+        self, *, is_first: bool, takes_switches: bool = True, reads_unready: bool = True, reads_congestion: bool = True
+    ) -> None:
         """Forget what is served, because another supervisor runs. `is_first`: it is the first release's."""
         self._takes_switches = takes_switches
         self._reads_unready = reads_unready
+        self._reads_congestion = reads_congestion
         self._sent = None
         self._is_first = is_first
         self._takes_names = self._takes_details = self._takes_hints = not is_first
@@ -162,7 +170,7 @@ class Delivery:
 
     def _content(self, routing: Routing) -> object:
         from_agent = routing.transparent, routing.is_ready, routing.far_nodes
-        return routing.listeners, from_agent, self._certificates, self._names
+        return routing.listeners, from_agent, self._certificates, self._names, self._limits
 
     async def _send_with_hints(self, routing: Routing, counters: Counters) -> Reply:
         """Send the snapshot; without hints for the balancer if the data plane is too old for them."""
@@ -261,6 +269,9 @@ class Delivery:
             routing = without_switches(routing)
         if not self._reads_unready:
             routing = msgspec.structs.replace(routing, is_ready=True)
+        limits = self._limits
+        if not self._reads_congestion:  # such a data plane never chooses BBR
+            limits = msgspec.structs.replace(limits, congestion_control="bbr")
         if self._is_first:  # which refuses fields that it does not know
             routing, local_range = for_first_release(routing), ""
         backends, endpoints = backends_by_key(routing), endpoints_by_key(routing)
@@ -274,5 +285,5 @@ class Delivery:
         endpoint_slots = assign_slots(
             endpoints, counters.endpoint_keys(), counters.endpoint_slots, lambda slot: False, table="endpoints"
         )
-        block = encode(routing, backend_slots, endpoint_slots, self._limits, self._certificates, names, local_range)
+        block = encode(routing, backend_slots, endpoint_slots, limits, self._certificates, names, local_range)
         return _Encoded(block, backends, backend_slots, endpoints, endpoint_slots)

@@ -127,9 +127,15 @@ class DataPlane:
             )
 
     async def adapt(self, limits: ProxyLimits) -> None:
-        """Apply the number of threads and the `tls_records` setting of these limits. A failure is reported as an event,
-        and the running processes keep serving.
+        """Apply `threads`, `tls_records` and `congestion_control` of these limits. A failed upgrade is reported as an
+        event, and the running processes keep serving.
         """
+        if limits.congestion_control != self._limits.congestion_control:
+            self._limits = msgspec.structs.replace(self._limits, congestion_control=limits.congestion_control)
+            async with self._lock:
+                self._delivery.set_limits(self._limits)
+                await self._connected()
+                await self._deliver_again()
         changes = {"threads": limits.threads, "tls_records": limits.tls_records}
         self._limits = msgspec.structs.replace(self._limits, **changes)
         await self._bring_up_to_date(await self.ask())
@@ -415,7 +421,12 @@ class DataPlane:
         self._reply, self._descriptor = reply, descriptor
         self._counters = Counters(descriptor)
         is_first = reply.tls_records == 0  # only the first release's does not report this
-        self._delivery.reset(is_first=is_first, takes_switches=reply.takes_switches, reads_unready=reply.reads_unready)
+        self._delivery.reset(
+            is_first=is_first,
+            takes_switches=reply.takes_switches,
+            reads_unready=reply.reads_unready,
+            reads_congestion=reply.reads_congestion,
+        )
         await asyncio.to_thread(self.watcher.attach, self._folder)
         if self._buffer_folder is not None:
             await asyncio.to_thread(buffer_files.offer_folder, self._folder, self._buffer_folder)

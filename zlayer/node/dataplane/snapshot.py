@@ -116,6 +116,8 @@ class _Writer:
         self._transparent = routing.transparent
         self._distances = Distances(routing.far_nodes)
         self._public_flags = 0 if routing.is_ready else layout.LISTENER_UNREADY
+        if limits.congestion_control == "machine":
+            self._public_flags |= layout.LISTENER_NO_BBR
         self._backend_index = self._add_backends(backends, backend_slots)
         self._prefixes: dict[tuple[str, ...], tuple[int, int]] = {}
         self._hosts: dict[object, tuple[Listener, tuple[int, int, int, int]]] = {}
