@@ -162,6 +162,7 @@ PROXY_SOURCES = \
     proxy/client/own_fields.c \
     proxy/client/request.c \
     proxy/client/rules.c \
+    proxy/client/stream_message.c \
     proxy/conn/h2_window.c \
     proxy/conn/h2_wire.c \
     proxy/conn/origin.c \

@@ -6,7 +6,11 @@
 #include "base/clock.h"
 #include "proxy/client/h2_session.h"
 #include "proxy/exchange/state.h"
+#include "proxy/records/events.h"
+#include "proxy/routing/affinity.h"
 #include "proxy/thread/listener.h"
+
+#define FLOODED_NS (20 * ZL_NS_PER_MS) /* so long, the listener accepts few clients in each turn */
 
 static void release_client(struct zl_loop *loop, struct zl_retired *retired) {
     struct zl_thread *t = zl_thread_of(loop);
@@ -55,4 +59,19 @@ void zl_client_linger(struct zl_thread *t, struct zl_client *c) {
     c->state = ZL_CLIENT_LINGER;
     c->linger_until_ms = zl_client_now_ms(t) + (c->is_surplus ? ZL_LINGER_IDLE_MS : ZL_LINGER_MOST_MS);
     zl_client_schedule_unless_running(t, c);
+}
+
+/* Return the key under which floods from the client's address are remembered across connections. */
+static uint64_t flood_key_of(const struct zl_client *c) { return ~zl_affinity_of_address(&c->address); }
+
+void zl_client_report_flood(struct zl_thread *t, const struct zl_client *c) {
+    struct zl_event event = {.code = ZL_EVENT_FLOOD, .reason = ZL_REASON_FLOOD};
+    char text[ZL_ADDRESS_TEXT_BYTES];
+    c->listener->flooded_until_ns = t->loop.now_ns + FLOODED_NS;
+    zl_rate_limiter_take(&t->shared->quota.rates, flood_key_of(c), ZL_H2_FLOOD_MILLI, 1, t->loop.now_ns);
+    zl_thread_emit_event_limited(t, event, zl_str_of(text, zl_address_text(&c->address, text)));
+}
+
+bool zl_client_has_flooded(struct zl_thread *t, const struct zl_client *c) {
+    return zl_rate_limiter_has_debt(&t->shared->quota.rates, flood_key_of(c), t->loop.now_ns);
 }

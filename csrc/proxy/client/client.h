@@ -76,6 +76,10 @@ void zl_client_close(struct zl_thread *t, struct zl_client *c);
 /* Take the client out of the queue of handshakes, if it is there. */
 void zl_client_leave_handshakes(struct zl_thread *t, struct zl_client *c);
 
+/* Report that the client has used up its budget (h2_budget.h), and remember its address for a while. */
+void zl_client_report_flood(struct zl_thread *t, const struct zl_client *c);
+bool zl_client_has_flooded(struct zl_thread *t, const struct zl_client *c);
+
 /* The client has something to do. While zl_client_run is on the stack, that continues anyway; else schedule it. */
 static inline void zl_client_schedule_unless_running(struct zl_thread *t, struct zl_client *c) {
     if (!c->is_running)

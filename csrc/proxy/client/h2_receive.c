@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "proxy/client/frontend_h2.h"
 #include "proxy/client/h2_stream.h"
+#include "proxy/client/stream_message.h"
 #include "proxy/exchange/exchange.h"
 #include "zl/err.h"
 
@@ -159,16 +160,6 @@ static int on_client_invalid_header(nghttp2_session *session, const nghttp2_fram
                                : reject_stream(h2, h2->opening, NGHTTP2_PROTOCOL_ERROR);
 }
 
-static enum zl_reply reply_of_h2_error(int error) {
-    switch (error) {
-    case ZL_EURITOOLONG: return ZL_REPLY_URI_TOO_LONG;
-    case ZL_EHEADTOOBIG: return ZL_REPLY_HEAD_TOO_LARGE;
-    case ZL_ENOTIMPL:    return ZL_REPLY_NOT_IMPLEMENTED;
-    case ZL_ENOMEM:      return ZL_REPLY_OVER_CAPACITY;
-    default:             return ZL_REPLY_BAD_REQUEST;
-    }
-}
-
 /* Return a random Sec-WebSocket-Key, 16 bytes in base64, for the backend. HTTP/2 clients send none, because they do not
  * need its proof that the server speaks WebSocket. */
 static struct zl_str make_websocket_key(struct zl_thread *t, uint8_t out[24]) {
@@ -184,16 +175,12 @@ static void start_request(struct zl_h2 *h2, struct zl_h2_stream *s) {
     struct zl_thread *t = h2->wire.thread;
     struct zl_request *r = &t->parsed_request;
     uint8_t key_bytes[24];
-    struct zl_str key = {0}, text;
+    struct zl_str key = {0};
     s->is_extended_connect = zl_h2_head_is_extended(&h2->fields.head);
     if (s->is_extended_connect)
         key = make_websocket_key(t, key_bytes);
-    int error = zl_h2_fields_finish(&h2->fields, t, key, &text);
-    bool is_head = error == ZL_OK && zl_str_starts_with(text, ZL_STR("HEAD "));
-    if (error == ZL_OK) {
-        int taken = zl_request_parse_normalizing(r, text.ptr, text.len, &t->shared->limits, t->target);
-        error = taken > 0 && (size_t)taken == text.len ? ZL_OK : taken < 0 ? taken : ZL_EPROTO;
-    }
+    bool is_head;
+    int error = zl_stream_parse_request(t, &h2->fields, key, r, &is_head);
     if (error == ZL_OK && s->is_request_ended && r->body == ZL_BODY_LENGTH && r->body_bytes > 0)
         error = ZL_EPROTO;
     if (error == ZL_OK && s->is_extended_connect && (s->is_request_ended || r->body != ZL_BODY_NONE))
@@ -201,7 +188,7 @@ static void start_request(struct zl_h2 *h2, struct zl_h2_stream *s) {
     if (error == ZL_OK)
         zl_frontend_h2_start_request(t, s, r);
     else
-        zl_frontend_h2_reply(t, s, is_head, reply_of_h2_error(error));
+        zl_frontend_h2_reply(t, s, is_head, zl_stream_reply_of_error(error));
 }
 
 /* Append the request's trailers, which end its body. */

@@ -8,19 +8,11 @@
 #include "proxy/client/h2_priority.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/timeouts.h"
-#include "proxy/records/events.h"
-#include "proxy/routing/affinity.h"
-#include "proxy/thread/listener.h"
 #include "zl/err.h"
-
-#define FLOODED_NS (20 * ZL_NS_PER_MS) /* so long, the listener accepts few clients in each turn */
 
 static void after_client_flush(struct zl_thread *t, struct zl_h2_wire *wire);
 
 static uint64_t earlier_of(uint64_t a, uint64_t b) { return a < b ? a : b; }
-
-/* Return the key under which floods from the client's address are remembered across connections. */
-static uint64_t flood_key_of(const struct zl_client *c) { return ~zl_affinity_of_address(&c->address); }
 
 static int submit_settings(const struct zl_h2 *h2) {
     const nghttp2_settings_entry settings[] = {
@@ -48,8 +40,7 @@ struct zl_h2 *zl_h2_new(struct zl_thread *t, struct zl_client *c) {
     zl_list_init(&h2->ready);
     h2->head_deadline_ns = h2->stream_deadline_ns = h2->stalled_until_ns = h2->goaway_ns = ZL_TIMER_NEVER;
     h2->idle_until_ns = t->loop.now_ns + c->idle_ms * ZL_NS_PER_MS;
-    bool has_flooded = zl_rate_limiter_has_debt(&t->shared->quota.rates, flood_key_of(c), t->loop.now_ns);
-    zl_h2_budget_init(&h2->budget, has_flooded, t->loop.now_ns);
+    zl_h2_budget_init(&h2->budget, zl_client_has_flooded(t, c), t->loop.now_ns);
     zl_count(&t->counters->h2_connections, 1);
     zl_count(&t->counters->h2_open, 1);
     if (nghttp2_session_server_new2(&h2->wire.session, t->clients->h2_callbacks, h2, t->h2_option) != 0) {
@@ -98,12 +89,8 @@ void zl_h2_fail_connection(struct zl_h2 *h2, uint32_t code) {
 void zl_h2_reject_flood(struct zl_h2 *h2) {
     struct zl_thread *t = h2->wire.thread;
     if (!h2->wire.is_terminated) {
-        struct zl_event event = {.code = ZL_EVENT_FLOOD, .reason = ZL_REASON_FLOOD};
         zl_count(&t->counters->h2_floods, 1);
-        h2->client->listener->flooded_until_ns = t->loop.now_ns + FLOODED_NS;
-        zl_rate_limiter_take(&t->shared->quota.rates, flood_key_of(h2->client), ZL_H2_FLOOD_MILLI, 1, t->loop.now_ns);
-        char text[ZL_ADDRESS_TEXT_BYTES];
-        zl_thread_emit_event_limited(t, event, zl_str_of(text, zl_address_text(&h2->client->address, text)));
+        zl_client_report_flood(t, h2->client);
     }
     zl_h2_fail_connection(h2, NGHTTP2_ENHANCE_YOUR_CALM);
 }

@@ -25,7 +25,6 @@
 #define ZL_H2_KERNEL_BYTES     (16 << 10)          /* unsent bytes in the socket, which no urgent stream can overtake */
 #define ZL_H2_KERNEL_NS        UINT64_C(100000000) /* for a near client, more than it takes in this time */
 #define ZL_H2_FAST_BYTES       (512u << 10)        /* if it takes at least so many: 42 Mbit/s */
-#define ZL_H2_STREAM_IN_BYTES  ((size_t)128 << 10) /* bytes of a request that are passed on to a backend at once */
 #define ZL_H2_UNSENT_MAX       ((size_t)64 << 10)  /* with more unsent bytes, nothing is read from the client */
 #define ZL_H2_HEAD_LIST_FACTOR 4 /* decoded fields beyond that many times the head limit are an HPACK bomb */
 /* From the notice of a drain to the final GOAWAY, if the client does not acknowledge the PING in between. */

@@ -8,7 +8,6 @@
 #include <time.h>
 
 #include "proxy/client/client.h"
-#include "proxy/client/h2_session.h"
 #include "proxy/client/rules.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/thread_exchanges.h"
@@ -107,8 +106,8 @@ bool zl_https_try_reply(struct zl_thread *t, struct zl_exchange *x, const struct
         return send_redirect(t, x, r, host);
     if (has_expired(find_peer_certificate(t, x, host))) { /* to show another certificate, the client must reconnect */
         x->request.is_keep_alive = false;
-        if (x->client.owner->h2 != NULL)
-            zl_h2_schedule_goaway(t, x->client.owner->h2);
+        if (x->frontend->ask_to_reconnect != NULL)
+            x->frontend->ask_to_reconnect(t, x);
         zl_exchange_reply(t, x, ZL_REPLY_MISDIRECTED);
         return true;
     }

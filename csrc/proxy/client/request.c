@@ -12,7 +12,6 @@
 #include "http/trace.h"
 #include "proxy/client/client.h"
 #include "proxy/client/frontend_h1.h"
-#include "proxy/client/h2_session.h"
 #include "proxy/client/https.h"
 #include "proxy/client/rules.h"
 #include "proxy/exchange/auth.h"
@@ -496,8 +495,8 @@ void zl_exchange_route_request(struct zl_thread *t, struct zl_exchange *x, struc
         return;
     if (c->listener->index == ZL_LISTENER_NONE) { /* removed; a new connection reaches the listener that replaced it */
         x->request.is_keep_alive = false;
-        if (c->h2 != NULL)
-            zl_h2_schedule_goaway(t, c->h2);
+        if (x->frontend->ask_to_reconnect != NULL)
+            x->frontend->ask_to_reconnect(t, x);
     }
     if (route == NULL) {
         zl_count(&t->counters->no_route, 1);

@@ -18,7 +18,7 @@ struct zl_thread;
 void zl_client_take_request(struct zl_thread *t, struct zl_client *c, struct zl_request *r, const uint8_t *rest,
                             size_t rest_bytes, uint64_t head_deadline_ns);
 
-/* --- the steps of zl_client_take_request, for HTTP/2 --- */
+/* --- the steps of zl_client_take_request, for HTTP/2 and HTTP/3 --- */
 
 /* Return a new exchange of this client, or NULL if memory ran out. */
 struct zl_exchange *zl_exchange_new(struct zl_thread *t, struct zl_client *c, const struct zl_frontend *frontend,

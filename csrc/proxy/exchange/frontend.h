@@ -109,6 +109,11 @@ struct zl_frontend {
     /* As zl_exchange_unread_bytes. NULL: unknown, since they are in the kernel. */
     uint64_t (*unread_bytes)(const struct zl_exchange *x);
 
+    /* --- the connection --- */
+
+    /* Make the client open a new connection for its next requests. NULL on HTTP/1, which has `is_keep_alive`. */
+    void (*ask_to_reconnect)(struct zl_thread *t, struct zl_exchange *x);
+
     /* --- the exchange --- */
 
     /* The head for the backend is written: call zl_exchange_launch, now or later in this turn. */
