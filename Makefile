@@ -20,7 +20,7 @@ setup-test:
 	@packaging/bootstrap.sh node build example test site
 .PHONY: setup-debian13
 setup-debian13: setup-test # newer versions of programs that some tests use in addition
-	@packaging/debian13.sh openssl etcd-server
+	@packaging/debian13.sh openssl etcd-server curl
 	@packaging/docker.sh
 .PHONY: setup-long
 setup-long: # further requirements of the tests marked `long`

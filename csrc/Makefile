@@ -7,13 +7,14 @@
 #   make tests              build every test program
 #   make test               build and run every test program, and run every fuzz target with its corpus
 #   make check-asan         the same under AddressSanitizer and UndefinedBehaviorSanitizer
-#   make check-warnings     build the libraries and programs with warnings as errors
+#   make check-warnings     build the libraries and programs with warnings as errors, without and with HTTP/3
 #   make check-tsan         the threaded test programs under ThreadSanitizer
 #   make fuzz [FUZZ_SECONDS=N]   run libFuzzer on two targets at a time; without clang, the driver base/fuzz_main.c
 #                                with [FUZZ_RUNS=N] runs for each target
 #   make bench              print one line of JSON for each benchmark
 #   make test LIBRARY=blob  only for this library (also for check-asan, fuzz, bench)
 #   SAN=address,undefined, SAN=thread and FUZZ=1 select a variant. Each has its own folder in build/.
+#   HTTP3=no leaves HTTP/3 out, as on a machine without its libraries.
 
 include sources.mk
 MAKEFLAGS += --output-sync=target
@@ -31,11 +32,32 @@ CC := clang
 LIBFUZZER := -fsanitize=fuzzer
 endif
 
+# HTTP/3 needs ngtcp2 1.11 and nghttp3 1.8, or later ones: those that packaging/http3.sh has unpacked, or the system's.
+UNPACKED := $(abspath $(wildcard ../build/http3))
+can_link_http3 = $(shell $(CC) $(CPPFLAGS) $(CFLAGS) $(LDFLAGS) $(1) -o /dev/null proxy/quic/probe.c $(HTTP3_LIBS) 2>/dev/null && echo yes)
+UNPACKED_FLAGS := $(if $(UNPACKED),-isystem $(UNPACKED)/include -L$(UNPACKED)/lib)
+HTTP3_FLAGS := $(if $(and $(UNPACKED),$(call can_link_http3,$(UNPACKED_FLAGS))),$(UNPACKED_FLAGS))
+ifndef HTTP3
+HTTP3 := $(if $(HTTP3_FLAGS),yes,$(or $(call can_link_http3,),no))
+endif
+ifeq ($(HTTP3),yes)
+PROXY_SOURCES += $(HTTP3_SOURCES)
+PROXY_TESTS += $(HTTP3_TESTS)
+PROXY_FUZZ += $(HTTP3_FUZZ)
+PROXY_LIBS += $(filter -L%,$(HTTP3_FLAGS)) $(HTTP3_LIBS)
+HTTP3_CPPFLAGS := -DZL_HAS_HTTP3=1 $(filter-out -L%,$(HTTP3_FLAGS))
+else
+PROXY_SOURCES += $(WITHOUT_HTTP3_SOURCES)
+HTTP3_CPPFLAGS := -DZL_HAS_HTTP3=0
+endif
+# Its name changes when the libraries appear or vanish, so that the files which depend on them are compiled again.
+HTTP3_STAMP := $(BUILD)/http3-$(HTTP3)$(if $(HTTP3_FLAGS),-unpacked).stamp
+
 # Sanitizer builds have debug information, so that they report line numbers. Tests and fuzz targets are compiled without
 # optimisation: with -O2 they took longer than all shipped code.
 HARNESS = $(if $(FUZZ),,$(filter %_test.c %_fuzz.c,$<))
 OPTIMISATION = $(if $(HARNESS),-O0 -g1,$(if $(SAN),-O1 -g1,-O2 -g $(if $(FUZZ),,-D_FORTIFY_SOURCE=2)))
-CPPFLAGS_ALL := -Iinclude -I. -D_GNU_SOURCE $(if $(SAN)$(FUZZ),-DZL_SANITIZED=1) $(CPPFLAGS)
+CPPFLAGS_ALL := -Iinclude -I. -D_GNU_SOURCE $(if $(SAN)$(FUZZ),-DZL_SANITIZED=1) $(HTTP3_CPPFLAGS) $(CPPFLAGS)
 # A newer compiler's warning must not stop users. Warnings are errors in sanitizer builds and in `check-warnings`.
 CFLAGS_ALL = -std=gnu11 $(OPTIMISATION) -Wall -Wextra -Wconversion -Wshadow -Wswitch-enum -Wvla $(if $(SAN),-Werror) \
     -fno-omit-frame-pointer -fstack-protector-strong -fPIE -fvisibility=hidden \
@@ -78,6 +100,11 @@ all: $(foreach name,$(LIBRARIES),$(if $(call setting,$(name),SOURCES),$(call arc
 $(BUILD)/%.o: %.c Makefile sources.mk
 	@mkdir -p $(@D)
 	$(CC) $(CPPFLAGS_ALL) $(CFLAGS_ALL) -MMD -MP -c $< -o $@
+
+$(patsubst %.c,$(BUILD)/%.o,$(HTTP3_SOURCES) $(WITHOUT_HTTP3_SOURCES) proxy/supervisor/control_reply.c): $(HTTP3_STAMP)
+.PHONY: $(if $(wildcard $(HTTP3_STAMP)),,$(HTTP3_STAMP))
+$(HTTP3_STAMP):
+	@mkdir -p $(@D) && rm -f $(@D)/http3-*.stamp && touch $@
 
 # library_rules(name): how to build the library, and link its tests, fuzz targets and benchmarks. A name without sources
 # has no library file.
@@ -137,6 +164,7 @@ $(BUILD)/%.inputs: %.corpus corpus.py
 # Some warnings need -O2, and some programs have no sanitizer build.
 .PHONY: check-warnings
 check-warnings:
+	$(MAKE) VARIANT=strict CFLAGS='-Werror -g0' HTTP3=no all
 	$(MAKE) VARIANT=strict CFLAGS='-Werror -g0' all
 
 check-asan:

@@ -329,6 +329,32 @@ PROXY_FUZZ = \
 PROXY_BENCH = \
     proxy/routing/http_rules_bench.c \
 
+# The Makefile adds these lists to those of the proxy if it finds ngtcp2 and nghttp3, and otherwise WITHOUT_HTTP3_SOURCES.
+HTTP3_SOURCES = \
+    proxy/quic/connection.c \
+    proxy/quic/deadlines.c \
+    proxy/quic/frontend_h3.c \
+    proxy/quic/h3_session.c \
+    proxy/quic/h3_stream.c \
+    proxy/quic/handshake.c \
+    proxy/quic/ids.c \
+    proxy/quic/intake.c \
+    proxy/quic/keys.c \
+    proxy/quic/keys_selftest.c \
+    proxy/quic/output.c \
+    proxy/quic/quic.c \
+    proxy/quic/stateless.c \
+
+HTTP3_TESTS = \
+    proxy/quic/deadlines_test.c \
+    proxy/quic/keys_test.c \
+
+HTTP3_FUZZ = \
+    proxy/quic/quic_fuzz.c \
+
+HTTP3_LIBS = -lngtcp2 -lnghttp3
+WITHOUT_HTTP3_SOURCES = proxy/quic/absent.c
+
 PROXY_NEEDS = loop http dns base
 PROXY_LIBS = -lnghttp2 -lisal -lbrotlienc -lbrotlicommon -lm -lssl -lcrypto -pthread
 # zlayer-dataplane consists of this file and the proxy library.

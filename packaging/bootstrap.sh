@@ -29,6 +29,10 @@ if [ -n "${missing// /}" ]; then
     { tail -n 20 "$log" >&2; echo "apt-get failed; the whole output is in $log" >&2; exit 1; }
 fi
 
+if [[ " $* " == *" test "* ]]; then
+  packaging/http3.sh 9>&-
+fi
+
 # 2. Python environment ----------------------------------------------------------------------------------------------
 lock_sum=$(sha256sum requirements.lock | cut -d' ' -f1)
 compiling=
@@ -65,6 +69,7 @@ for folder in $(find zlayer -name __pycache__ -printf '%h\n'); do
 done
 find zlayer -type d -empty -delete
 native_sum=$(find csrc setup.py pyproject.toml zlayer/native -path csrc/build -prune -o -type f \( -name '*.[ch]' -o -name '*.pyx' -o -name '*.pxd' -o -name Makefile -o -name '*.mk' -o -name '*.py' -o -name '*.toml' \) ! -path 'zlayer/native/*.c' -print0 | sort -z | xargs -0 sha256sum | sha256sum | cut -d' ' -f1)
+[ ! -d build/http3 ] || native_sum+=" with build/http3"
 if [ "$(cat .venv/native.sha256 2>/dev/null)" != "$native_sum" ] || [ ! -x zlayer/_bin/zlayer-dataplane ] || [ ! -x zlayer/_bin/zlayer-oci ]; then
   say "building the native parts"
   # "compat" writes a plain path; the default, an import hook, slows down every start of Python by 25 ms.

@@ -18,6 +18,7 @@ PROXY_FOLDERS = (
     "worker",
     "dns",
     "layer4",
+    "quic",
     "client",
     "exchange",
     "supervisor",

@@ -117,20 +117,24 @@ size_t zl_address_text(const struct zl_address *address, char out[ZL_ADDRESS_TEX
     return (size_t)(end - out);
 }
 
-size_t zl_socket_local_host(int fd, char out[ZL_ADDRESS_TEXT_BYTES + 2]) {
-    struct sockaddr_storage name;
-    socklen_t name_bytes = sizeof name;
-    struct zl_address local;
-    if (getsockname(fd, (struct sockaddr *)&name, &name_bytes) == -1 || !zl_address_from_kernel(&name, &local))
-        return 0;
-    bool is_ip6 = local.family == 6;
-    size_t bytes = zl_address_text(&local, out + is_ip6);
+size_t zl_address_host(const struct zl_address *address, char out[ZL_ADDRESS_TEXT_BYTES + 2]) {
+    bool is_ip6 = address->family == 6;
+    size_t bytes = zl_address_text(address, out + is_ip6);
     if (is_ip6) {
         out[0] = '[';
         out[++bytes] = ']';
         bytes++;
     }
     return bytes;
+}
+
+size_t zl_socket_local_host(int fd, char out[ZL_ADDRESS_TEXT_BYTES + 2]) {
+    struct sockaddr_storage name;
+    socklen_t name_bytes = sizeof name;
+    struct zl_address local;
+    if (getsockname(fd, (struct sockaddr *)&name, &name_bytes) == -1 || !zl_address_from_kernel(&name, &local))
+        return 0;
+    return zl_address_host(&local, out);
 }
 
 static int close_and_fail(int fd) {

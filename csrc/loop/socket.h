@@ -30,6 +30,9 @@ bool zl_address_from_kernel(const struct sockaddr_storage *in, struct zl_address
  * request, so this avoids printf, which inet_ntop uses. */
 size_t zl_address_text(const struct zl_address *address, char out[ZL_ADDRESS_TEXT_BYTES]);
 
+/* Write the address as the host of a URL, and return its length. */
+size_t zl_address_host(const struct zl_address *address, char out[ZL_ADDRESS_TEXT_BYTES + 2]);
+
 /* Write the local address of a connection as the host of a URL, and return its length; 0: the peer has left. */
 size_t zl_socket_local_host(int fd, char out[ZL_ADDRESS_TEXT_BYTES + 2]);
 

@@ -21,7 +21,13 @@
 #define ZL_TLS_SUBJECT_MAX     1024                /* limit of a client certificate's subject, which is shortened */
 #define ZL_TLS_FINGERPRINT_HEX 64
 
-enum zl_tls_protocol { ZL_TLS_PROTOCOL_NONE, ZL_TLS_PROTOCOL_H1, ZL_TLS_PROTOCOL_H2, ZL_TLS_PROTOCOL_ACME };
+enum zl_tls_protocol {
+    ZL_TLS_PROTOCOL_NONE,
+    ZL_TLS_PROTOCOL_H1,
+    ZL_TLS_PROTOCOL_H2,
+    ZL_TLS_PROTOCOL_ACME,
+    ZL_TLS_PROTOCOL_H3,
+};
 enum zl_tls_verify { ZL_TLS_VERIFY_NONE, ZL_TLS_VERIFY_OPTIONAL, ZL_TLS_VERIFY_REQUIRE };
 
 /* What a client requests in its ClientHello. */
@@ -55,6 +61,17 @@ struct zl_tls_counts {
 
 struct zl_tls;
 
+/* What QUIC needs from a server's handshake (RFC 9001 §4.1). All arguments are borrowed for the call. */
+struct zl_tls_quic {
+    /* A traffic secret is known; only keys->secret and keys->suite are set. `is_ours`: the server sends with it. */
+    void (*on_secret)(struct zl_tls *tls, bool is_handshake, bool is_ours, const struct zl_tls_keys *keys);
+    /* libssl has written a whole handshake message or an alert, here without encryption. */
+    void (*on_written)(struct zl_tls *tls, enum zl_tls_type type, struct zl_str bytes);
+    /* The extension with the transport parameters (§8.2). false, or no bytes: the handshake fails. */
+    bool (*read_parameters)(struct zl_tls *tls, struct zl_str bytes);
+    struct zl_str (*write_parameters)(struct zl_tls *tls);
+};
+
 /* Buffers and state of one thread. */
 struct zl_tls_thread {
     const struct zl_tls_library *library; /* borrowed */
@@ -68,6 +85,7 @@ struct zl_tls_thread {
     struct zl_tls_ticket_keys tickets; /* borrowed */
     uint64_t key_records_max;          /* number of records after which the keys are updated; lower in tests */
     struct zl_tls_counts counts;
+    const struct zl_tls_quic *quic; /* borrowed; for connections with is_quic */
     uint64_t content_in,
         content_out; /* bytes read and written; the caller that adds them to its counters resets them to 0 */
     /* Called during a server's handshake to fill in the offer. `owner` is the argument of zl_tls_server. */
@@ -93,6 +111,7 @@ struct zl_tls {
     bool is_server : 1;
     bool is_open : 1; /* the handshake is complete */
     bool is_resumed : 1;
+    bool is_quic : 1; /* set by the caller: records only pass between it and libssl, and ALPN is h3 */
     bool is_challenge : 1;
     bool has_name : 1;        /* the client has named a host */
     bool has_h2 : 1;          /* HTTP/2 may be negotiated */

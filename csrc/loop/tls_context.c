@@ -67,8 +67,10 @@ static SSL_CTX *context_new(const SSL_METHOD *method) {
 
 SSL_CTX *zl_tls_server_context(void) {
     SSL_CTX *context = context_new(TLS_server_method());
-    if (context == NULL)
+    if (context == NULL || !zl_tls_add_quic_extension(context)) {
+        SSL_CTX_free(context);
         return NULL;
+    }
     SSL_CTX_set_num_tickets(
         context, 1); /* a client that opens a second connection at the same time does a full handshake for it */
     SSL_CTX_set_client_hello_cb(context, zl_tls_on_hello, NULL);

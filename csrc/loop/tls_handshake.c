@@ -17,6 +17,8 @@
 #include "loop/tls_memory.h"
 #include "zl/err.h"
 
+#define QUIC_EXTENSION 0x39 /* quic_transport_parameters (RFC 9001 §8.2) */
+
 static const uint8_t PROTOCOL_ACME[] =
     "\x0a"
     "acme-tls/1"; /* separate literals: "a" would become a part of the escape sequence */
@@ -77,9 +79,63 @@ static bool copy_secret(struct zl_tls_keys *keys, const char *hex) {
     return true;
 }
 
+/* Return the negotiated TLS 1.3 suite, or -1 when tls_record.c does not support it. */
+static int find_suite(const SSL *ssl) {
+    switch (SSL_CIPHER_get_protocol_id(SSL_get_current_cipher(ssl))) {
+    case 0x1301: return ZL_TLS_AES_128_GCM_SHA256;
+    case 0x1302: return ZL_TLS_AES_256_GCM_SHA384;
+    case 0x1303: return ZL_TLS_CHACHA20_POLY1305_SHA256;
+    default:     return -1;
+    }
+}
+
+/* Report the line's secret, unless it is one that QUIC does not use, such as the exporter's. */
+static void report_quic_secret(const SSL *ssl, struct zl_tls *tls, const char *line) {
+    const char *kind = line + sizeof "CLIENT" - 1; /* or "SERVER" */
+    bool is_handshake = strncmp(kind, "_HANDSHAKE_TRAFFIC_SECRET ", 26) == 0;
+    if (!is_handshake && strncmp(kind, "_TRAFFIC_SECRET_0 ", 18) != 0)
+        return;
+    int suite = find_suite(ssl);
+    struct zl_tls_keys keys = {.suite = (uint8_t)suite};
+    if (suite >= 0 && copy_secret(&keys, strrchr(line, ' ') + 1))
+        tls->thread->quic->on_secret(tls, is_handshake, line[0] == 'S', &keys);
+    OPENSSL_cleanse(&keys, sizeof keys);
+}
+
+/* Over TCP the extension is ignored, like any unknown one. */
+static int read_quic_extension(SSL *ssl, unsigned type, unsigned context, const unsigned char *in, size_t bytes,
+                               X509 *certificate, size_t index, int *alert, void *arg) {
+    (void)type, (void)context, (void)certificate, (void)index, (void)arg;
+    struct zl_tls *tls = SSL_get_app_data(ssl);
+    *alert = SSL_AD_ILLEGAL_PARAMETER;
+    return !tls->is_quic || tls->thread->quic->read_parameters(tls, zl_str_of(in, bytes));
+}
+
+static int write_quic_extension(SSL *ssl, unsigned type, unsigned context, const unsigned char **out, size_t *bytes,
+                                X509 *certificate, size_t index, int *alert, void *arg) {
+    (void)type, (void)context, (void)certificate, (void)index, (void)arg;
+    struct zl_tls *tls = SSL_get_app_data(ssl);
+    if (!tls->is_quic)
+        return 0;
+    struct zl_str parameters = tls->thread->quic->write_parameters(tls);
+    *out = parameters.ptr;
+    *bytes = parameters.len;
+    *alert = SSL_AD_INTERNAL_ERROR;
+    return parameters.len > 0 ? 1 : -1;
+}
+
+bool zl_tls_add_quic_extension(SSL_CTX *context) {
+    return SSL_CTX_add_custom_ext(context, QUIC_EXTENSION, SSL_EXT_CLIENT_HELLO | SSL_EXT_TLS1_3_ENCRYPTED_EXTENSIONS,
+                                  write_quic_extension, NULL, NULL, read_quic_extension, NULL) == 1;
+}
+
 /* Store a traffic secret. The line has the NSS key log format: "LABEL client_random secret". */
 void zl_tls_on_secret(const SSL *ssl, const char *line) {
     struct zl_tls *tls = SSL_get_app_data(ssl);
+    if (tls->is_quic) {
+        report_quic_secret(ssl, tls, line);
+        return;
+    }
     bool is_clients = strncmp(line, "CLIENT_TRAFFIC_SECRET_0 ", 24) == 0;
     if (!is_clients && strncmp(line, "SERVER_TRAFFIC_SECRET_0 ", 24) != 0)
         return;
@@ -98,7 +154,9 @@ void zl_tls_on_secret(const SSL *ssl, const char *line) {
 void zl_tls_on_message(int is_write, int version, int type, const void *bytes, size_t count, SSL *ssl, void *arg) {
     (void)version, (void)arg;
     struct zl_tls *tls = SSL_get_app_data(ssl);
-    if (is_write && type == SSL3_RT_HEADER)
+    if (is_write && tls->is_quic && (type == SSL3_RT_HANDSHAKE || type == SSL3_RT_ALERT))
+        tls->thread->quic->on_written(tls, (enum zl_tls_type)type, zl_str_of(bytes, count));
+    else if (is_write && type == SSL3_RT_HEADER)
         tls->seal_keys.records++;
     else if (!is_write && tls->is_open && count > 0)
         zl_tls_on_read(tls, type, *(const uint8_t *)bytes);
@@ -199,12 +257,14 @@ int zl_tls_on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_bytes
         const char *name;
         enum zl_tls_protocol protocol;
     } PREFERRED[] = {{"acme-tls/1", ZL_TLS_PROTOCOL_ACME},
+                     {"h3", ZL_TLS_PROTOCOL_H3},
                      {"h2", ZL_TLS_PROTOCOL_H2},
                      {"http/1.1", ZL_TLS_PROTOCOL_H1},
                      {"http/1.0", ZL_TLS_PROTOCOL_H1}};
     for (size_t i = 0; i < sizeof PREFERRED / sizeof *PREFERRED; i++) {
         enum zl_tls_protocol protocol = PREFERRED[i].protocol;
-        if ((protocol == ZL_TLS_PROTOCOL_ACME) != tls->is_challenge || (protocol == ZL_TLS_PROTOCOL_H2 && !tls->has_h2))
+        if ((protocol == ZL_TLS_PROTOCOL_ACME) != tls->is_challenge ||
+            (protocol == ZL_TLS_PROTOCOL_H3) != tls->is_quic || (protocol == ZL_TLS_PROTOCOL_H2 && !tls->has_h2))
             continue;
         const uint8_t *found = find_protocol(in, in_bytes, PREFERRED[i].name);
         if (found == NULL)
@@ -370,16 +430,6 @@ static bool store_peer(struct zl_tls *tls) {
     return peer != NULL;
 }
 
-/* Return the negotiated TLS 1.3 suite, or -1 when tls_record.c does not support it. */
-static int find_suite(const SSL *ssl) {
-    switch (SSL_CIPHER_get_protocol_id(SSL_get_current_cipher(ssl))) {
-    case 0x1301: return ZL_TLS_AES_128_GCM_SHA256;
-    case 0x1302: return ZL_TLS_AES_256_GCM_SHA384;
-    case 0x1303: return ZL_TLS_CHACHA20_POLY1305_SHA256;
-    default:     return -1;
-    }
-}
-
 /* Return whether tls_record.c can process the records from here on. It only writes records of full size, so libssl
  * keeps connections with a shorter maximum (RFC 6066 §4), and those with unknown suites. libssl reads record by record
  * (no read-ahead), so its object has no unprocessed data. */
@@ -438,6 +488,10 @@ static int begin_server(struct zl_tls *tls, const uint8_t *in, size_t in_bytes) 
     if (tls->ssl == NULL)
         return ZL_ENOMEM;
     SSL_set_accept_state(tls->ssl);
+    if (tls->is_quic) { /* RFC 9001 §4.2, §8.4 */
+        SSL_clear_options(tls->ssl, SSL_OP_ENABLE_MIDDLEBOX_COMPAT);
+        SSL_set_min_proto_version(tls->ssl, TLS1_3_VERSION);
+    }
     return ZL_OK;
 }
 

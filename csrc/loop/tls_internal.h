@@ -18,7 +18,8 @@ int zl_tls_on_ticket(SSL *ssl, unsigned char name[16], unsigned char *iv, EVP_CI
                      int is_sealing);
 SSL_TICKET_RETURN zl_tls_on_session(SSL *ssl, SSL_SESSION *session, const unsigned char *name, size_t name_bytes,
                                     SSL_TICKET_STATUS status, void *arg);
-BIO_METHOD *zl_tls_bio_method(void); /* the caller owns the result */
+bool zl_tls_add_quic_extension(SSL_CTX *context); /* false: out of memory */
+BIO_METHOD *zl_tls_bio_method(void);              /* the caller owns the result */
 
 SSL_CTX *zl_tls_server_context(void); /* without a certificate; the caller owns it. NULL: out of memory */
 

@@ -52,6 +52,15 @@ install_compiler() {
   # shellcheck disable=SC2086
   [ -z "$missing" ] || step "the compiler cannot be installed" "apt-get install$missing" \
     apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S $missing
+  install_http3
+}
+
+# Without these libraries the proxy is compiled without HTTP/3, which `zlayer status` reports if an endpoint asks for it.
+install_http3() {
+  version=$(apt-cache policy libngtcp2-dev | sed -n 's/^ *Candidate: \([0-9]\)/\1/p')
+  dpkg --compare-versions "${version:-0}" ge 1.11 || return 0
+  step "the libraries of HTTP/3 cannot be installed" "apt-get install libngtcp2-dev libnghttp3-dev" \
+    apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S libngtcp2-dev libnghttp3-dev
 }
 
 pip() { "$environment/bin/python3" -m pip --disable-pip-version-check --no-cache-dir --no-input "$@"; }

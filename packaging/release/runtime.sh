@@ -94,6 +94,20 @@ build_nghttp2() {
   make -j2 install
 }
 
+build_ngtcp2() {
+  unpack ngtcp2
+  [ -x configure ] || autoreconf -fi
+  ./configure "${cross[@]}" --prefix="$deps" --libdir="$deps/lib" --enable-lib-only --disable-shared --without-openssl
+  make -j2 -C lib install
+}
+
+build_nghttp3() {
+  unpack nghttp3
+  [ -x configure ] || autoreconf -fi
+  ./configure "${cross[@]}" --prefix="$deps" --libdir="$deps/lib" --enable-lib-only --disable-shared
+  make -j2 -C lib install
+}
+
 build_isal() {
   unpack libisal
   autoreconf -fi
@@ -158,6 +172,6 @@ build_tls() { # one file for `_ssl` and `_hashlib`: each contains libcrypto
   ln -sf "$(basename "$file")" "${file/_ssl./_hashlib.}"
 }
 
-for name in zlib bzip2 lzma ffi sqlite zstd nghttp2 isal openssl python tls brotli; do
+for name in zlib bzip2 lzma ffi sqlite zstd nghttp2 isal openssl python tls brotli ngtcp2 nghttp3; do
   step "$name"
 done

@@ -11,6 +11,7 @@ case $arch in
 esac
 export CC=$host-gcc AR=$host-ar LDSHARED="$host-gcc -shared" _PYTHON_HOST_PLATFORM=$platform
 export CFLAGS="-O2 -I$deps/include" CPPFLAGS="-I$deps/include -include /src/zlayer/packaging/release/old_libc.h"
+export HTTP3=yes # without its libraries the build fails, instead of leaving HTTP/3 out
 export LDFLAGS="-L$deps/lib" PYTHONPATH=/out/build-packages
 
 cd /src/zlayer

@@ -38,6 +38,8 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks["routing"] = f"not served: {'; '.join(left_out)}"
     if applied is not None and applied.failed:
         checks["listeners"] = "; ".join(f"{address} port {port}: {why}" for address, port, why in applied.failed)
+    if http3 := node.dataplane.http3_problem():
+        checks["HTTP/3"] = http3
     if node.reloading.problem:
         checks["settings"] = node.reloading.problem
     if disk := agent.disk.problem or describe_full_disk(node.paths.data):

@@ -296,6 +296,7 @@ class Endpoint(HttpRules, frozen=True, kw_only=True):
     sticky: bool = False  # a cookie of the proxy names the client's replica
     buffering: bool = True  # the proxy buffers the bodies of slow clients
     load_shedding: bool = True  # in a rush, the proxy queues and refuses requests
+    http3: bool = False  # the proxy also serves the endpoint's hosts over QUIC, at the same port of UDP
 
     @property
     def is_http(self) -> bool:

@@ -22,7 +22,7 @@ from zlayer.observability.trace_core import Trace, TraceSpan
 _IS_REMOTE_KNOWN = SpanFlags.SPAN_FLAGS_CONTEXT_HAS_IS_REMOTE_MASK
 _IS_REMOTE = _IS_REMOTE_KNOWN | SpanFlags.SPAN_FLAGS_CONTEXT_IS_REMOTE_MASK
 # HTTP version by protocol; missing for a WebSocket, which may use any version
-_HTTP_VERSIONS = {"http/1.0": "1.0", "http/1.1": "1.1", "h2": "2", "grpc": "2"}
+_HTTP_VERSIONS = {"http/1.0": "1.0", "http/1.1": "1.1", "h2": "2", "h3": "3", "grpc": "2"}
 _NO_ERROR_REASONS = ("", "client-gone")  # reasons for the end of a request that are not errors of the proxy or service
 
 

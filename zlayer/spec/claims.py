@@ -4,6 +4,7 @@ The parser uses it for one file, admission for all deployments. Two claims confl
 belong to both. On the same port:
 - tcp and udp never conflict with each other; two tcp claims, or two udp claims, always do;
 - tcp conflicts with http and https, and http with https;
+- udp conflicts with https that has HTTP/3;
 - claims of http, or of https, conflict if host and path are equal;
 - a TLS passthrough conflicts with any claim on its host.
 """
@@ -30,6 +31,7 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True):
     path: str = "/"  # without a final slash
     passthrough: bool = False  # claims every path of the host
     has_header: bool = False  # connections of clients start with a PROXY header
+    has_http3: bool = False  # https: also needs the port of UDP
     is_aside: bool = False  # the plain http port that an https endpoint also needs (`needs_plain_http`)
     deployment: str = ""
     service: str = ""
@@ -62,6 +64,7 @@ def claims_of(deployment: Deployment, *, http_port: int, https_port: int) -> lis
                 path=endpoint.path,
                 passthrough=endpoint.tls == "passthrough",
                 has_header=endpoint.proxy_protocol in PROXY_IN,
+                has_http3=endpoint.http3,
                 deployment=deployment.name,
                 service=service.name,
                 endpoint=endpoint.name,
@@ -94,7 +97,7 @@ def plain_http_claims(claim: Claim, http_port: int) -> list[Claim]:
     if claim.listen == http_port:
         return []
     plain = msgspec.structs.replace(claim, listen=http_port, address="", transport="http", passthrough=False)
-    return [msgspec.structs.replace(plain, is_aside=True)]
+    return [msgspec.structs.replace(plain, is_aside=True, has_http3=False)]
 
 
 def find_conflicts(claims: Iterable[Claim]) -> Iterator[tuple[Claim, Claim, str]]:
@@ -104,7 +107,15 @@ def find_conflicts(claims: Iterable[Claim]) -> Iterator[tuple[Claim, Claim, str]
     by_path: dict[tuple[str, int, str, str], Claim] = {}
     by_host: dict[tuple[str, int, str], Claim] = {}
     passthroughs: dict[tuple[str, int, str], Claim] = {}
+    on_udp: dict[int, dict[tuple[str, bool], Claim]] = {}
     for claim in claims:
+        if rival := _find_udp_rival(on_udp, claim):
+            yield (
+                rival,
+                claim,
+                f"port {claim.listen}/udp is already in use for {'HTTP/3' if rival.has_http3 else 'udp'}",
+            )
+            continue
         is_udp = claim.transport == "udp"
         spread.setdefault((claim.listen, is_udp, claim.address == ""), claim)
         across = spread.get((claim.listen, is_udp, claim.address != ""))
@@ -147,11 +158,29 @@ def find_mixed_headers(claims: Iterable[Claim]) -> Iterator[tuple[Claim, Claim, 
 
 def conflict_fix(first: Claim, claim: Claim) -> str:
     """Return how to resolve a conflict between two claims."""
+    if "udp" in (first.transport, claim.transport) and (first.has_http3 or claim.has_http3):
+        return "choose another `listen`, or remove `http3`"
     if first.transport != claim.transport or first.transport in ("tcp", "udp"):
         return "choose another `listen`"
     if first.has_header != claim.has_header:
         return "choose another `listen`, or write the same `proxy_protocol`"
     return "choose another `listen`, `host` or `path`"
+
+
+def _find_udp_rival(on_udp: dict[int, dict[tuple[str, bool], Claim]], claim: Claim) -> Claim | None:
+    """Return an earlier claim of udp that conflicts with one of HTTP/3, or the reverse; else add the claim.
+
+    `on_udp`: by port, then by address and `has_http3`. The address "*" has the first claim on any address.
+    """
+    if claim.transport != "udp" and not claim.has_http3:
+        return None
+    known = on_udp.setdefault(claim.listen, {})
+    for address in (claim.address, "") if claim.address else ("*",):
+        if rival := known.get((address, not claim.has_http3)):
+            return rival
+    known.setdefault((claim.address, claim.has_http3), claim)
+    known.setdefault(("*", claim.has_http3), claim)
+    return None
 
 
 def _why_port(first: Claim, claim: Claim) -> str:

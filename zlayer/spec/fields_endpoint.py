@@ -47,6 +47,7 @@ HTTP_ONLY = (  # keys that tcp and udp may not have
     "sticky",
     "buffering",
     "load_shedding",
+    "http3",
     "redirect_https",
     "upstream",
     "upstream_tls",
@@ -66,7 +67,7 @@ def _omit(record: msgspec.Struct, field: Field) -> bool:
         return True
     if field.name in HTTP_RULES and getattr(record, field.target) == getattr(NO_RULES, field.target):
         return True
-    if field.name in ("host", "hidden", "sticky") and not getattr(record, field.target):
+    if field.name in ("host", "hidden", "sticky", "http3") and not getattr(record, field.target):
         return True
     if field.name in ("buffering", "load_shedding"):  # command lines of earlier releases read the dump
         return bool(getattr(record, field.target))
@@ -354,6 +355,13 @@ ENDPOINT = _EndpointTable(
         Field("upstream_tls", UPSTREAM_TLS, "How the proxy verifies the container. Only with `upstream: tls`."),
         Field("timeouts", TIMEOUTS, "Timeouts of the proxy."),
         Field("limits", LIMITS, "Limits of the endpoint."),
+        Field(
+            "http3",
+            Flag(),
+            "Also serve the endpoint's hosts over HTTP/3, at the same port of UDP. Browsers learn that from the header "
+            "Alt-Svc, and keep using TCP where UDP is blocked. Only for public https endpoints whose TLS the proxy "
+            "terminates, and whose clients send no PROXY header.",
+        ),
         Field(
             "buffering",
             Flag(),

@@ -44,6 +44,7 @@ def check_endpoints(service: Draft, report: Report) -> None:
         check_http_rules(endpoint, report)
         _check_tls(endpoint, report)
         _check_tls_options(endpoint, report)
+        _check_http3(endpoint, report)
         _check_upstream_tls(endpoint, report)
         _check_balance(endpoint, report)
         _check_listen(endpoint, report)
@@ -149,6 +150,7 @@ def _claims(endpoint: Draft, listen: int, service: str, place: int) -> list[Clai
         path=path,
         passthrough=endpoint.get("tls") == "passthrough",
         has_header=endpoint.get("proxy_protocol") in PROXY_IN,
+        has_http3=endpoint.get("http3") is True and protocol == "https",
         service=service,
         endpoint=endpoint.text("name"),
         place=place,
@@ -265,6 +267,27 @@ def _check_tls_options(endpoint: Draft, report: Report) -> None:
     elif auth in ("optional", "required") and not options.is_written("client_ca"):
         text = f"the key client_ca is missing; client_auth: {auth} needs the CA that signs client certificates"
         report.error(options.at, (*options.path, "client_ca"), text, "add client_ca with the CA certificates as PEM")
+
+
+def _check_http3(endpoint: Draft, report: Report) -> None:
+    protocol = endpoint.get("protocol")
+    if endpoint.get("http3") is not True or protocol not in HTTP_PROTOCOLS:
+        return
+    if protocol != "https":
+        text = f"http3 is only for https; this endpoint is {protocol}"
+        fix = "write `protocol: https`, or remove http3"
+    elif endpoint.get("expose") in _INSIDE:
+        text = f"http3 is only for public endpoints; this one is {endpoint.get('expose')}"
+        fix = "write `expose: public`, or remove http3"
+    elif endpoint.get("tls") == "passthrough":
+        text = "http3 needs decrypted requests, but tls: passthrough does not decrypt them"
+        fix = "remove http3, or use another tls"
+    elif endpoint.get("proxy_protocol") in PROXY_IN:
+        text = "clients of this endpoint send a PROXY header, which HTTP/3 does not have"
+        fix = "remove http3, and turn HTTP/3 on at the load balancer"
+    else:
+        return
+    report.error(endpoint.key_index("http3"), (*endpoint.path, "http3"), text, fix)
 
 
 def _check_upstream_tls(endpoint: Draft, report: Report) -> None:

@@ -162,6 +162,7 @@ enum zl_control_worker_flags {
     ZL_CONTROL_WORKER_SWITCHES = 8,          /* the supervisor and a ready worker read ZL_SWITCHES_VERSION */
     ZL_CONTROL_WORKER_READS_UNREADY = 16,    /* the same for ZL_UNREADY_VERSION */
     ZL_CONTROL_WORKER_READS_CONGESTION = 32, /* the same for ZL_CONGESTION_VERSION */
+    ZL_CONTROL_WORKER_HTTP3 = 64, /* the supervisor reads ZL_HTTP3_VERSION, and a ready worker serves HTTP/3 */
 };
 
 static_assert(sizeof(struct zl_control_head) == 16, "another process writes it");

@@ -48,6 +48,7 @@ enum zl_protocol {
     ZL_PROTOCOL_GRPC = 4,
     ZL_PROTOCOL_TCP = 5, /* connections, including passed-through TLS */
     ZL_PROTOCOL_UDP = 6, /* sessions */
+    ZL_PROTOCOL_HTTP3 = 7,
 };
 #define ZL_PROTOCOLS 8u
 
@@ -125,7 +126,7 @@ enum zl_cache_result {
 
 typedef _Atomic uint64_t zl_counter; /* the only typedef, since a counter is an integer and not a struct */
 
-/* struct: '<QIIQIIIIQQQQQQQQQQQQQIIQQI20x' = 192 bytes */
+/* struct: '<QIIQIIIIQQQQQQQQQQQQQIIQQI16s4x' = 192 bytes */
 struct zl_counters_header {
     uint64_t magic;
     uint32_t version;
@@ -154,7 +155,10 @@ struct zl_counters_header {
     zl_counter blocks_used; /* blocks [0, blocks_used) were assigned to a worker at least once; only increases; written
                              * by the supervisor */
     uint32_t lane_stride;
-    uint8_t reserved[20];
+    /* Secret for the tokens of QUIC, so that a worker can reset the connections of one that crashed. The supervisor
+     * writes it once, before it binds the first QUIC listener; zeros until then. */
+    uint8_t quic_key[16];
+    uint8_t reserved[4];
 };
 
 enum zl_lane_state {
@@ -279,7 +283,15 @@ struct zl_counters_thread {
     zl_counter buffer_bytes;       /* gauge: bytes of these bodies, in memory and on disk */
     zl_counter buffer_disk_bytes;  /* gauge: space of the worker's file; in its first block, by the disk's thread */
     zl_counter buffer_unwritten;   /* writes to that file that failed, or exceeded its budget */
-    zl_counter other[18];          /* unused; later fields take the first of these */
+    zl_counter h3_connections;     /* completed handshakes of QUIC */
+    zl_counter h3_open;            /* gauge, including handshakes */
+    zl_counter h3_streams;
+    zl_counter h3_retries;                  /* new clients that had to prove their address */
+    zl_counter h3_refused;                  /* new clients that were refused or dropped because of a limit */
+    zl_counter h3_floods;                   /* connections closed by a limit against floods */
+    zl_counter h3_stateless_resets;         /* answers to packets of unknown connections */
+    zl_counter h3_memory_bytes;             /* gauge */
+    zl_counter other[10];                   /* unused; later fields take the first of these */
     zl_counter connect[ZL_LATENCY_BUCKETS]; /* µs from connect(2) to the established connection, for all backends */
 };
 

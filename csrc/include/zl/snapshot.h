@@ -39,6 +39,9 @@
 #define ZL_DISTANCE_VERSION 1u
 /* Version of ZL_LISTENER_NO_BBR. Builds without it refuse a snapshot that has it. */
 #define ZL_CONGESTION_VERSION 1u
+/* Version of ZL_LISTENER_QUIC and ZL_HOST_HTTP3. Builds without them refuse a snapshot that has one. A build that only
+ * lacks the libraries of HTTP/3 accepts and ignores them. */
+#define ZL_HTTP3_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -139,11 +142,12 @@ enum zl_listener_kind {
     ZL_LISTENER_UDP = 2,
     ZL_LISTENER_DNS_UDP = 3, /* answers queries from the section of names, and through its resolvers */
     ZL_LISTENER_DNS_TCP = 4,
+    ZL_LISTENER_QUIC = 5, /* HTTP/3 over UDP. Its other fields are those of the public TLS listener at the same port */
 };
 
 enum {
     ZL_LISTENER_FREEBIND = 1, /* IP_FREEBIND: the address may not exist yet (a service's virtual address) */
-    ZL_LISTENER_TLS = 2,      /* HTTP only: every connection starts with a ClientHello */
+    ZL_LISTENER_TLS = 2,      /* HTTP and QUIC only: every connection starts with a ClientHello */
     ZL_LISTENER_PROXY_IN = 8, /* connections from `prefixes` start with a PROXY protocol header; others are closed */
     ZL_LISTENER_UNREADY = 32, /* /.zlayer/ready fails, so that load balancers avoid this node */
     ZL_LISTENER_NO_BBR = 64,  /* a public listener keeps the machine's congestion control */
@@ -175,6 +179,7 @@ enum {
         1, /* answer plain requests with a redirect (308) to https, except for challenges (RFC 8555 §8.3) */
     ZL_HOST_PASSTHROUGH = 2, /* pass TLS through to the set of the only route, whose path is "/" */
     ZL_HOST_HSTS_SUBDOMAINS = 4,
+    ZL_HOST_HTTP3 = 8, /* served at a QUIC listener, which responses announce by Alt-Svc */
 };
 
 enum zl_client_auth {

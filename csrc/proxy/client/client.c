@@ -61,6 +61,12 @@ void zl_client_linger(struct zl_thread *t, struct zl_client *c) {
     zl_client_schedule_unless_running(t, c);
 }
 
+size_t zl_client_local_host(const struct zl_client *c, char out[ZL_ADDRESS_TEXT_BYTES + 2]) {
+    if (c->state == ZL_CLIENT_QUIC)
+        return zl_address_host(&((const struct zl_quic_client *)c)->local, out);
+    return zl_socket_local_host(c->conn.watch.fd, out);
+}
+
 /* Return the key under which floods from the client's address are remembered across connections. */
 static uint64_t flood_key_of(const struct zl_client *c) { return ~zl_affinity_of_address(&c->address); }
 

@@ -28,6 +28,7 @@ enum zl_client_state {
     ZL_CLIENT_HEAD,      /* between requests, or a part of a head has arrived */
     ZL_CLIENT_EXCHANGE,  /* a request is in progress */
     ZL_CLIENT_H2,        /* the client speaks HTTP/2 (h2_session.h) */
+    ZL_CLIENT_QUIC,      /* part of a struct zl_quic_client, which quic/ drives and closes */
     ZL_CLIENT_LINGER,    /* got its last response: input is read and dropped (zl_client_linger) */
     ZL_CLIENT_CLOSED,
 };
@@ -54,6 +55,12 @@ struct zl_client {
 };
 _Static_assert(sizeof(struct zl_client) <= 224, "an idle client costs this");
 
+/* A client without a socket of its own. client.conn has only the result of the TLS handshake. */
+struct zl_quic_client {
+    struct zl_client client;
+    struct zl_address local; /* the address and port to which the client sends */
+};
+
 /* The clients of one thread. */
 struct zl_thread_clients {
     struct zl_list all, ready;
@@ -75,6 +82,9 @@ void zl_client_close(struct zl_thread *t, struct zl_client *c);
 
 /* Take the client out of the queue of handshakes, if it is there. */
 void zl_client_leave_handshakes(struct zl_thread *t, struct zl_client *c);
+
+/* Write the address that the client has connected to, as zl_socket_local_host does. */
+size_t zl_client_local_host(const struct zl_client *c, char out[ZL_ADDRESS_TEXT_BYTES + 2]);
 
 /* Report that the client has used up its budget (h2_budget.h), and remember its address for a while. */
 void zl_client_report_flood(struct zl_thread *t, const struct zl_client *c);

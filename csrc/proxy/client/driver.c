@@ -297,6 +297,7 @@ static bool run_step(struct zl_thread *t, struct zl_client *c) {
     case ZL_CLIENT_H2:        zl_h2_run(t, c); return false;
     case ZL_CLIENT_LINGER:    continue_linger(t, c); return false;
     case ZL_CLIENT_HANDSHAKE: /* driven by handshake.c */
+    case ZL_CLIENT_QUIC:
     case ZL_CLIENT_CLOSED:    return false;
     }
     ZL_UNREACHABLE();

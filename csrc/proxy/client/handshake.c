@@ -72,7 +72,7 @@ static const struct zl_snapshot_host *find_named_host(const struct zl_snapshot *
     const struct zl_snapshot_host *host = NULL;
     if (name.len == 0 && (s->listeners[listener].flags & ZL_LISTENER_FREEBIND) == 0) {
         char local[ZL_ADDRESS_TEXT_BYTES + 2];
-        host = zl_route_find_address(s, listener, zl_str_of(local, zl_socket_local_host(c->conn.watch.fd, local)));
+        host = zl_route_find_address(s, listener, zl_str_of(local, zl_client_local_host(c, local)));
     }
     return host != NULL ? host : zl_route_find_host(s, listener, name);
 }
@@ -91,6 +91,8 @@ void zl_handshake_choose_certificate(struct zl_tls_thread *thread, void *owner, 
     const struct zl_snapshot *s = &routing->snapshot;
     const struct zl_snapshot_listener *l = &s->listeners[c->listener->index];
     const struct zl_snapshot_host *host = find_named_host(s, c, hello->name);
+    if (c->state == ZL_CLIENT_QUIC && host != NULL && (host->flags & ZL_HOST_HTTP3) == 0)
+        return;
     uint32_t index = l->certificate;
     if (hello->is_challenge)
         index = find_challenge_certificate(s, hello->name);
@@ -132,7 +134,7 @@ void zl_handshake_wake(struct zl_thread *t, struct zl_client *c) {
         enter_handshake_list(t, c, ZL_HANDSHAKE_WAITING);
 }
 
-static void count_handshake(struct zl_thread *t, const struct zl_tls *tls) {
+void zl_handshake_count(struct zl_thread *t, const struct zl_tls *tls) {
     zl_count(&t->counters->tls_handshakes, 1);
     zl_count(&t->counters->tls_resumptions, tls->is_resumed);
     zl_count(&t->counters->tls_versions[tls->version == 3 ? ZL_TLS_13 : ZL_TLS_12], 1);
@@ -154,7 +156,7 @@ static void continue_handshake_of(struct zl_thread *t, struct zl_client *c) {
     }
     switch (zl_conn_handshake(&c->conn, &t->blocks)) {
     case ZL_OK:
-        count_handshake(t, c->conn.tls);
+        zl_handshake_count(t, c->conn.tls);
         zl_client_start_requests(t, c);
         return;
     case ZL_EAGAIN:
@@ -169,15 +171,18 @@ static void continue_handshake_of(struct zl_thread *t, struct zl_client *c) {
     }
 }
 
+uint64_t zl_handshakes_share_end_ns(const struct zl_thread *t) {
+    uint64_t now_ns = zl_clock_now_ns();
+    uint64_t share_ns = now_ns - t->loop.now_ns; /* the time that the rest of this turn took */
+    return now_ns + (share_ns < SHARE_MAX_NS ? share_ns : SHARE_MAX_NS);
+}
+
 void zl_handshakes_run(struct zl_thread *t) {
     struct zl_handshakes *h = &t->clients->handshakes;
     if (!zl_handshakes_are_waiting(h))
         return;
-    uint64_t begun_ns = zl_clock_now_ns();
-    uint64_t share_ns = begun_ns - t->loop.now_ns; /* the time that the rest of this turn took */
-    if (share_ns > SHARE_MAX_NS)
-        share_ns = SHARE_MAX_NS;
+    uint64_t until_ns = zl_handshakes_share_end_ns(t);
     do
         continue_handshake_of(t, ZL_CONTAINER_OF(zl_list_first(&h->waiting), struct zl_client, ready));
-    while (zl_handshakes_are_waiting(h) && zl_clock_now_ns() - begun_ns < share_ns);
+    while (zl_handshakes_are_waiting(h) && zl_clock_now_ns() < until_ns);
 }

@@ -35,8 +35,14 @@ void zl_handshake_choose_certificate(struct zl_tls_thread *thread, void *owner, 
 /* After an event on a client in ZL_CLIENT_HANDSHAKE: put it into the queue. */
 void zl_handshake_wake(struct zl_thread *t, struct zl_client *c);
 
+/* Count a complete handshake. */
+void zl_handshake_count(struct zl_thread *t, const struct zl_tls *tls);
+
 /* Count the handshake as failed, and close its client. */
 void zl_handshake_fail(struct zl_thread *t, struct zl_client *c);
+
+/* Return the time until which handshakes may run in this turn, if they start now. */
+uint64_t zl_handshakes_share_end_ns(const struct zl_thread *t);
 
 /* At the end of a turn: continue as many handshakes as the time allows. */
 void zl_handshakes_run(struct zl_thread *t);

@@ -11,6 +11,7 @@
 #include "proxy/client/rules.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/thread_exchanges.h"
+#include "proxy/routing/route.h"
 #include "proxy/thread/listener.h"
 
 static const struct zl_str CHALLENGE_PATH = ZL_STR_INIT("/.well-known/acme-challenge/");
@@ -122,6 +123,37 @@ bool zl_https_try_reply(struct zl_thread *t, struct zl_exchange *x, const struct
     if (is_forwarded || !zl_conn_is_plain(&x->client.owner->conn))
         zl_https_set_hsts(x, host);
     return false;
+}
+
+/* Return the port that the client has used. Behind NAT it differs from the listener's. 0: it is invalid. */
+static uint16_t port_of_authority(const struct zl_request *r) {
+    size_t at = r->authority.len;
+    while (at > 0 && r->authority.ptr[at - 1] >= '0' && r->authority.ptr[at - 1] <= '9')
+        at--;
+    if (at == 0 || at == r->authority.len || r->authority.ptr[at - 1] != ':')
+        return 443;
+    uint32_t port = 0;
+    for (; at < r->authority.len && port <= UINT16_MAX; at++)
+        port = port * 10 + (uint32_t)(r->authority.ptr[at] - '0');
+    return port <= UINT16_MAX ? (uint16_t)port : 0;
+}
+
+/* A trusted proxy would pass Alt-Svc on to its own clients, whose UDP port is the proxy's. */
+bool zl_https_check_http3(struct zl_thread *t, struct zl_exchange *x, const struct zl_request *r) {
+    const struct zl_client *c = x->client.owner;
+    if (c->listener->index == ZL_LISTENER_NONE)
+        return false;
+    const struct zl_snapshot_host *host = zl_route_find_host(&t->routing->snapshot, c->listener->index, r->host);
+    if (host == NULL)
+        return false;
+    if ((host->flags & ZL_HOST_HTTP3) != 0) {
+        x->response.alt_svc_port = c->is_trusted ? 0 : port_of_authority(r);
+        return false;
+    }
+    if (c->state != ZL_CLIENT_QUIC)
+        return false;
+    zl_exchange_reply(t, x, ZL_REPLY_MISDIRECTED);
+    return true;
 }
 
 uint32_t zl_https_find_forwarded_listener(const struct zl_thread *t, const struct zl_exchange *x,

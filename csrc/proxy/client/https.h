@@ -21,6 +21,10 @@ static inline bool zl_https_needs_check(const struct zl_thread *t, const struct 
 bool zl_https_try_reply(struct zl_thread *t, struct zl_exchange *x, const struct zl_request *r,
                         const struct zl_snapshot_host *host, bool is_forwarded);
 
+/* For a listener with `has_http3`: let the response announce HTTP/3 if the request's host has it. Otherwise a request
+ * over HTTP/3 gets status 421, after which browsers use TCP; then the result is true. */
+bool zl_https_check_http3(struct zl_thread *t, struct zl_exchange *x, const struct zl_request *r);
+
 /* Return the listener to which `host` redirects, if a trusted proxy reports that the client has used HTTPS: a redirect
  * would lead to the same URL. Otherwise ZL_SNAPSHOT_NONE. */
 uint32_t zl_https_find_forwarded_listener(const struct zl_thread *t, const struct zl_exchange *x,

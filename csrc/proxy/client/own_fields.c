@@ -49,6 +49,17 @@ static void add_hsts(struct lines *l, const struct zl_exchange *x) {
     add_lines(l, zl_str_of(line, (size_t)bytes));
 }
 
+/* An hour is short, so that browsers soon stop trying after HTTP/3 was turned off. Each response renews it. */
+static void add_alt_svc(struct lines *l, const struct zl_exchange *x) {
+    if (x->response.alt_svc_port == 443) {
+        add_lines(l, ZL_STR("Alt-Svc: h3=\":443\"; ma=3600\r\n"));
+        return;
+    }
+    char line[NUMBER_LINE_BYTES];
+    int bytes = snprintf(line, sizeof line, "Alt-Svc: h3=\":%u\"; ma=3600\r\n", x->response.alt_svc_port);
+    add_lines(l, zl_str_of(line, (size_t)bytes));
+}
+
 /* Return whether the field tells a cache how long to keep a response. CDNs prefer NAME-Cache-Control (RFC 9213). */
 static bool is_caching_field(struct zl_str name) {
     static const struct zl_str END = ZL_STR_INIT("cache-control");
@@ -109,7 +120,8 @@ static void remove_unreachable_alternatives(const struct zl_thread *t, const str
                                          .is_cut = x->record.host_bytes == ZL_EXCHANGE_HOST_BYTES};
     for (uint32_t i = 0; i < h->count; i++)
         if (h->headers[i].id == ZL_HEADER_ALT_SVC &&
-            (endpoint == NULL || !zl_alt_svc_is_reachable(&t->routing->snapshot, endpoint, &host, h->headers[i].value)))
+            (endpoint == NULL || x->response.alt_svc_port != 0 ||
+             !zl_alt_svc_is_reachable(&t->routing->snapshot, endpoint, &host, h->headers[i].value)))
             zl_headers_remove(h, i);
 }
 
@@ -157,6 +169,8 @@ struct zl_str zl_own_fields_of_response(struct zl_thread *t, struct zl_exchange 
     struct lines l = {.text = t->exchanges->own_fields};
     if ((r->fields.known & ZL_HEADER_BIT(ZL_HEADER_ALT_SVC)) != 0)
         remove_unreachable_alternatives(t, x, &r->fields);
+    if (x->response.alt_svc_port != 0)
+        add_alt_svc(&l, x);
     if (x->response.hsts_max_age_s != 0 &&
         zl_headers_find_name(&r->fields, ZL_STR("strict-transport-security")) == NULL)
         add_hsts(&l, x);
@@ -218,6 +232,8 @@ struct zl_str zl_own_fields_of_reply(struct zl_thread *t, const struct zl_exchan
         add_lines(&l, zl_str_of(reply->field, strlen(reply->field)));
     if (x->response.hsts_max_age_s != 0)
         add_hsts(&l, x);
+    if (x->response.alt_svc_port != 0)
+        add_alt_svc(&l, x);
     const struct zl_snapshot_http_rule *first = rules_of(t, x);
     if (first != NULL)
         add_rule_fields(&l, &t->routing->snapshot, first, reply, type);

@@ -9,9 +9,9 @@
 
 /* Return whether zl_own_fields_of_response has anything to do. */
 static inline bool zl_own_fields_apply(const struct zl_exchange *x, const struct zl_response *r) {
-    return x->response.has_rules || x->response.hsts_max_age_s != 0 || x->response.saved_fields.len > 0 ||
-           x->response.is_no_store || x->response.is_from_new_backend || x->record.cache != ZL_CACHE_NONE ||
-           (r->fields.known & ZL_HEADER_BIT(ZL_HEADER_ALT_SVC)) != 0;
+    return x->response.has_rules || x->response.hsts_max_age_s != 0 || x->response.alt_svc_port != 0 ||
+           x->response.saved_fields.len > 0 || x->response.is_no_store || x->response.is_from_new_backend ||
+           x->record.cache != ZL_CACHE_NONE || (r->fields.known & ZL_HEADER_BIT(ZL_HEADER_ALT_SVC)) != 0;
 }
 
 /* Remove the fields that the proxy replaces from a response's head, and return the lines that it adds. Decides whether

@@ -136,6 +136,8 @@ static size_t append_record_text(struct zl_record *record, size_t at, struct zl_
 static enum zl_protocol protocol_of(const struct zl_exchange *x, const struct zl_request *r) {
     if (x->frontend->protocol == ZL_PROTOCOL_HTTP11)
         return r->minor == 0 ? ZL_PROTOCOL_HTTP10 : ZL_PROTOCOL_HTTP11;
+    if (x->frontend->protocol == ZL_PROTOCOL_HTTP3)
+        return ZL_PROTOCOL_HTTP3;
     const struct zl_header *type = zl_headers_find_name(&r->fields, ZL_STR("content-type"));
     return type != NULL && zl_str_starts_with(type->value, ZL_STR("application/grpc")) ? ZL_PROTOCOL_GRPC
                                                                                        : ZL_PROTOCOL_HTTP2;
@@ -345,7 +347,7 @@ static void find_sender(struct zl_thread *t, const struct zl_client *c, const st
 /* Return the local address of the connection, as the Host field for an HTTP/1.0 client that sent none. HTTP/1.1
  * requires an empty field then (RFC 9112 §3.2), but servers reject that. */
 static struct zl_str format_local_address(const struct zl_client *c, char out[ZL_ADDRESS_TEXT_BYTES + 2]) {
-    return zl_str_of(out, zl_socket_local_host(c->conn.watch.fd, out));
+    return zl_str_of(out, zl_client_local_host(c, out));
 }
 
 /* Write the head for the backend, and `body` behind it, to x->request.buffer. Returns 0, ZL_ETOOBIG, ZL_ENOMEM or
@@ -489,6 +491,8 @@ void zl_exchange_route_request(struct zl_thread *t, struct zl_exchange *x, struc
         zl_exchange_reply(t, x, ZL_REPLY_BAD_REQUEST);
         return;
     }
+    if (c->listener->has_http3 && zl_https_check_http3(t, x, r))
+        return;
     bool is_forwarded = listener != c->listener->index;
     if (t->routing != NULL && (is_forwarded || zl_https_needs_check(t, x, host)) &&
         zl_https_try_reply(t, x, r, host, is_forwarded))

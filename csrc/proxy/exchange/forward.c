@@ -82,7 +82,9 @@ static int send_proxy_header(struct zl_thread *t, struct zl_exchange *x) {
         return ZL_OK;
     if (x->is_background) /* the endpoint has changed meanwhile, and there is no client to describe */
         return ZL_EPROTO;
-    const struct zl_origin origin = {.client = *x->client.address};
+    struct zl_origin origin = {.client = *x->client.address};
+    if (x->frontend->local_address != NULL)
+        origin.local = *x->frontend->local_address(x);
     size_t bytes = zl_origin_write_header(&origin, x->client.conn->watch.fd, x->backend.proxy_version, header);
     return zl_conn_send(&x->backend.conn->conn, &t->blocks, header, bytes, NULL);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The client's side of an exchange, whatever protocol it speaks: a constant table of functions for HTTP/1
- * (client/frontend_h1.c) and one for HTTP/2 (client/frontend_h2.c), shared by all threads. An exchange calls its
- * frontend; a frontend calls what exchange.h, timeouts.h and response.h declare.
+ * (client/frontend_h1.c), one for HTTP/2 (client/frontend_h2.c) and one for HTTP/3 (quic/frontend_h3.c), shared by all
+ * threads. An exchange calls its frontend; a frontend calls what exchange.h, timeouts.h and response.h declare.
  *
  * Functions that return int return 0 or a zl_err. ZL_EPROTO: the backend's response cannot be passed on, and none of it
  * was sent. Any other error: the client's connection or stream is unusable, and the caller must abort the exchange. */
@@ -15,6 +15,7 @@
 #include "http/response.h"
 #include "zl/counters.h"
 
+struct zl_address;
 struct zl_conn;
 struct zl_exchange;
 struct zl_thread;
@@ -50,7 +51,7 @@ enum zl_reply {
 };
 
 struct zl_frontend {
-    uint8_t protocol; /* enum zl_protocol: HTTP11 (HTTP/1.0, too) or HTTP2 */
+    uint8_t protocol; /* enum zl_protocol: HTTP11 (HTTP/1.0, too), HTTP2 or HTTP3 */
 
     /* --- the response --- */
 
@@ -81,7 +82,7 @@ struct zl_frontend {
      * sent. NULL: any number, as soon as the client's connection has nothing unsent (zl_exchange_response_room). */
     size_t (*response_room)(const struct zl_exchange *x);
 
-    /* Return how many bytes of the response wait in the HTTP/2 stream. NULL on HTTP/1. */
+    /* Return how many bytes of the response wait in the stream. NULL on HTTP/1. */
     size_t (*unsent_bytes)(const struct zl_exchange *x);
 
     /* Return whether those bytes have only waited for other streams since the last call. NULL on HTTP/1. */
@@ -113,6 +114,10 @@ struct zl_frontend {
 
     /* Make the client open a new connection for its next requests. NULL on HTTP/1, which has `is_keep_alive`. */
     void (*ask_to_reconnect)(struct zl_thread *t, struct zl_exchange *x);
+
+    /* Return the shortest round trip, and the address that the client has connected to. NULL: its socket knows them. */
+    uint32_t (*min_rtt_us)(const struct zl_exchange *x);
+    const struct zl_address *(*local_address)(const struct zl_exchange *x);
 
     /* --- the exchange --- */
 

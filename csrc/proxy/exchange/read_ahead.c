@@ -19,6 +19,8 @@ static bool is_due(struct zl_thread *t, struct zl_exchange *x) {
     if (x->response.ahead_at_ms != 0)
         return (int32_t)(now_ms - x->response.ahead_at_ms) >= 0;
     x->response.ahead_at_ms = now_ms + NEAR_DELAY_MS;
+    if (x->frontend->min_rtt_us != NULL)
+        return x->frontend->min_rtt_us(x) >= ZL_SOCKET_NEAR_US;
     return zl_socket_min_rtt_us(x->client.conn->watch.fd) >= ZL_SOCKET_NEAR_US;
 }
 

@@ -22,6 +22,7 @@
 struct zl_cache_use;
 struct zl_client;
 struct zl_h2_stream;
+struct zl_h3_stream;
 struct zl_logins;
 struct zl_read_ahead;
 struct zl_rush_ticket;
@@ -31,9 +32,12 @@ struct zl_backend_conn;
 
 /* The client that sent the request. All pointers are borrowed. */
 struct zl_exchange_client {
-    struct zl_client *owner;     /* the client's connection; opaque outside client/ */
-    struct zl_h2_stream *stream; /* the client's HTTP/2 stream; NULL on HTTP/1 */
-    struct zl_conn *conn;        /* the owner's */
+    struct zl_client *owner; /* the client's connection; opaque outside client/ */
+    union {                  /* NULL on HTTP/1; only the frontend knows which one is set */
+        struct zl_h2_stream *stream;
+        struct zl_h3_stream *h3_stream;
+    };
+    struct zl_conn *conn; /* the owner's */
     const struct zl_address *address;
     struct zl_logins *logins; /* backend connections that are reserved for this client */
     struct zl_pace pace;      /* how fast the client sends or takes bytes */
@@ -75,7 +79,7 @@ struct zl_exchange_request {
     bool needs_upgrade : 1;   /* extended CONNECT: without an upgrade the request is meaningless */
     bool takes_trailers : 1;  /* TE: trailers */
     bool expects_continue : 1; /* Expect: 100-continue, and the client got no 100 yet */
-    bool is_grpc : 1;          /* a gRPC request; set on HTTP/2 only */
+    bool is_grpc : 1;          /* a gRPC request; not set on HTTP/1 */
     bool is_login
         : 1; /* authenticates the connection to the backend, not just this request (http/connection_login.h) */
     bool is_monitor : 1;         /* a monitoring probe, which does not wake a sleeping service (routing/monitor.c) */
@@ -104,6 +108,7 @@ struct zl_exchange_response {
     uint16_t status;                /* status of the final head that the client got; 0: none yet */
     uint16_t interim_count;         /* 1xx responses so far */
     uint16_t cors_origin;           /* place of the origin that may read the response in its rule; 0: none */
+    uint16_t alt_svc_port;          /* the port at which the response announces HTTP/3; 0: it does not */
     bool is_keep_alive : 1;         /* the backend keeps its connection open */
     bool is_login_challenge : 1;    /* the response asks the client to authenticate the connection */
     bool is_no_store : 1;           /* the client gets an auth service's refusal or cookie: no cache may keep it */

@@ -130,10 +130,10 @@ struct zl_counters_upstream *zl_counters_upstream_of(void *base, uint32_t thread
 
 /* Reset the gauges of a thread whose process has ended; counters keep their values. */
 static void reset_thread_gauges(struct zl_counters_thread *t) {
-    zl_counter *gauges[] = {&t->epoch_seen,       &t->open_connections, &t->upstream_open, &t->open_tunnels,
-                            &t->tls_open,         &t->h2_open,          &t->tcp_open,      &t->udp_open,
-                            &t->h2_streams_open,  &t->memory_bytes,     &t->held_open,     &t->buffer_bytes,
-                            &t->buffer_disk_bytes};
+    zl_counter *gauges[] = {&t->epoch_seen,        &t->open_connections, &t->upstream_open,  &t->open_tunnels,
+                            &t->tls_open,          &t->h2_open,          &t->tcp_open,       &t->udp_open,
+                            &t->h2_streams_open,   &t->memory_bytes,     &t->held_open,      &t->buffer_bytes,
+                            &t->buffer_disk_bytes, &t->h3_open,          &t->h3_memory_bytes};
     for (size_t i = 0; i < sizeof gauges / sizeof *gauges; i++)
         store_counter(gauges[i], 0);
 }

@@ -31,10 +31,11 @@ static const struct format {
     {"release", ZL_RELEASE_VERSION},
     {"distance", ZL_DISTANCE_VERSION},
     {"congestion", ZL_CONGESTION_VERSION},
+    {"http3", ZL_HTTP3_VERSION},
 };
 enum {
     COUNT = sizeof FORMATS / sizeof *FORMATS,
-    NAMES = COUNT - 11,
+    NAMES = COUNT - 12,
     HIDDEN,
     RULES,
     BACKENDS,
@@ -44,7 +45,8 @@ enum {
     UNREADY,
     RELEASE,
     DISTANCE,
-    CONGESTION
+    CONGESTION,
+    HTTP3
 };
 
 int zl_formats_text(char *out, size_t capacity) {
@@ -100,6 +102,16 @@ static bool has_distance(const struct zl_snapshot *s) {
     return false;
 }
 
+static bool has_http3(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_HOSTS); i++)
+        if ((s->hosts[i].flags & ZL_HOST_HTTP3) != 0)
+            return true;
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_LISTENERS); i++)
+        if (s->listeners[i].kind == ZL_LISTENER_QUIC)
+            return true;
+    return false;
+}
+
 const char *zl_formats_find_unsupported(const char *text, const struct zl_snapshot *served) {
     bool needs_names = served != NULL && !zl_snapshot_suits_first_release(served);
     bool needs_hidden = served != NULL && zl_snapshot_has_hidden_paths(served);
@@ -112,11 +124,12 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_release = served != NULL && has_release_hints(served);
     bool needs_distance = served != NULL && has_distance(served);
     bool needs_congestion = served != NULL && has_listener_flag(served, ZL_LISTENER_NO_BBR);
+    bool needs_http3 = served != NULL && has_http3(served);
     for (int i = 0; i < COUNT; i++)
         if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&
             (i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
             (i != RULES || needs_rules) && (i != UNREADY || needs_unready) && (i != RELEASE || needs_release) &&
-            (i != DISTANCE || needs_distance) && (i != CONGESTION || needs_congestion) &&
+            (i != DISTANCE || needs_distance) && (i != CONGESTION || needs_congestion) && (i != HTTP3 || needs_http3) &&
             !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;

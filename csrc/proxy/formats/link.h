@@ -72,18 +72,20 @@ enum zl_link_traits {
     ZL_LINK_SWITCHES = 16,      /* reads snapshots with ZL_SWITCHES_VERSION */
     ZL_LINK_READS_UNREADY = 32, /* the same for ZL_UNREADY_VERSION */
     ZL_LINK_READS_CONGESTION = 64, /* the same for ZL_CONGESTION_VERSION */
+    ZL_LINK_HTTP3 = 128, /* serves QUIC listeners: it was built with the libraries, and has passed the self-test */
 };
 
 enum {
     ZL_LINK_FREEBIND = 1,
-    ZL_LINK_UDP = 2, /* sent only to workers whose snapshots may contain UDP listeners */
+    ZL_LINK_UDP = 2,  /* sent only to workers whose snapshots may contain UDP listeners */
+    ZL_LINK_QUIC = 4, /* with ZL_LINK_UDP: the group has the order of ZL_SOCKETS_QUIC_* (sockets.h) */
 };
 
 struct zl_link_listener {
     uint8_t ip[16];
     uint16_t port;
     uint8_t family;
-    uint8_t flags;  /* ZL_LINK_FREEBIND, ZL_LINK_UDP */
+    uint8_t flags;  /* ZL_LINK_FREEBIND, ZL_LINK_UDP, ZL_LINK_QUIC */
     uint32_t index; /* index of the socket in the address' group: thread index % threads accepts on it */
 };
 

@@ -186,13 +186,16 @@ static enum zl_snapshot_fault check_listener_hosts(const struct zl_snapshot *s, 
 
 /* Return whether the other fields of the listener are valid for its kind. */
 static bool is_listener_kind(const struct zl_snapshot *s, const struct zl_snapshot_listener *l) {
-    if (l->kind > ZL_LISTENER_DNS_TCP || !is_index(s, l->certificate, ZL_SECTION_CERTIFICATES) ||
+    if (l->kind > ZL_LISTENER_QUIC || !is_index(s, l->certificate, ZL_SECTION_CERTIFICATES) ||
         !is_within(l->prefix_first, l->prefix_count, zl_snapshot_count(s, ZL_SECTION_PREFIXES)))
         return false;
     if ((l->flags & ZL_LISTENER_TLS) == 0 && l->certificate != ZL_SNAPSHOT_NONE)
         return false;
     if (l->kind == ZL_LISTENER_HTTP)
         return l->route == ZL_SNAPSHOT_NONE;
+    if (l->kind == ZL_LISTENER_QUIC)
+        return l->route == ZL_SNAPSHOT_NONE &&
+               (l->flags & (ZL_LISTENER_TLS | ZL_LISTENER_FREEBIND | ZL_LISTENER_PROXY_IN)) == ZL_LISTENER_TLS;
     bool is_dns = l->kind == ZL_LISTENER_DNS_UDP || l->kind == ZL_LISTENER_DNS_TCP;
     if (is_dns && (l->flags & ZL_LISTENER_PROXY_IN) != 0)
         return false;
@@ -256,7 +259,7 @@ static bool is_host_tls(const struct zl_snapshot *s, const struct zl_snapshot_ho
 }
 
 #define OWN_FLAGS  ((1u << ZL_HTTP_RULES_SHIFT) - 1) /* the others refer to HTTP rules */
-#define HOST_FLAGS (uint32_t)(ZL_HOST_REDIRECT_HTTPS | ZL_HOST_PASSTHROUGH | ZL_HOST_HSTS_SUBDOMAINS)
+#define HOST_FLAGS (uint32_t)(ZL_HOST_REDIRECT_HTTPS | ZL_HOST_PASSTHROUGH | ZL_HOST_HSTS_SUBDOMAINS | ZL_HOST_HTTP3)
 
 /* Return whether the host has no rule, or redirects to the canonical host that its rule names. */
 static bool has_valid_canonical_host(const struct zl_snapshot *s, const struct zl_snapshot_host *host) {

@@ -41,7 +41,8 @@ static inline struct zl_str zl_snapshot_str(const struct zl_snapshot *snapshot, 
 
 /* Return whether the listener receives datagrams. */
 static inline bool zl_snapshot_is_udp(const struct zl_snapshot_listener *listener) {
-    return listener->kind == ZL_LISTENER_UDP || listener->kind == ZL_LISTENER_DNS_UDP;
+    return listener->kind == ZL_LISTENER_UDP || listener->kind == ZL_LISTENER_DNS_UDP ||
+           listener->kind == ZL_LISTENER_QUIC;
 }
 
 struct zl_address zl_snapshot_listener_address(const struct zl_snapshot_listener *listener);

@@ -97,7 +97,7 @@ static const char *const PROTOCOLS[ZL_PROTOCOLS] = {
     [ZL_PROTOCOL_HTTP10] = "http/1.0", [ZL_PROTOCOL_HTTP11] = "http/1.1",
     [ZL_PROTOCOL_HTTP2] = "h2",        [ZL_PROTOCOL_WEBSOCKET] = "websocket",
     [ZL_PROTOCOL_GRPC] = "grpc",       [ZL_PROTOCOL_TCP] = "tcp",
-    [ZL_PROTOCOL_UDP] = "udp",
+    [ZL_PROTOCOL_UDP] = "udp",         [ZL_PROTOCOL_HTTP3] = "h3",
 };
 
 static const char *const REASONS[ZL_REASONS] = {
@@ -316,6 +316,8 @@ static void put_combined_line(struct line *l, const struct zl_record *r, const s
         TEXT(l, " HTTP/1.0\" ");
     else if (r->protocol == ZL_PROTOCOL_HTTP2 || r->protocol == ZL_PROTOCOL_GRPC)
         TEXT(l, " HTTP/2.0\" ");
+    else if (r->protocol == ZL_PROTOCOL_HTTP3)
+        TEXT(l, " HTTP/3.0\" ");
     else
         TEXT(l, " HTTP/1.1\" ");
     put_number(l, r->status);

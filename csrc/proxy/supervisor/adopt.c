@@ -91,6 +91,7 @@ static int adopt_state(struct zl_supervisor *supervisor, struct orphan *orphan, 
     worker->takes_switches = (m->error & ZL_LINK_SWITCHES) != 0;
     worker->reads_unready = (m->error & ZL_LINK_READS_UNREADY) != 0;
     worker->reads_congestion = (m->error & ZL_LINK_READS_CONGESTION) != 0;
+    worker->serves_http3 = (m->error & ZL_LINK_HTTP3) != 0;
     worker->start_ticks = zl_process_start_ticks(worker->pid);
     worker->started_ns = zl_clock_now_ns();
     worker->is_ready = true;
@@ -154,8 +155,7 @@ static int adopt_message(struct zl_supervisor *supervisor, struct orphan *orphan
         struct zl_address address = zl_link_address(&m->listeners[i]);
         int fd = fds[i];
         fds[i] = -1;
-        if (zl_sockets_adopt(&supervisor->sockets, &address, (m->listeners[i].flags & ZL_LINK_FREEBIND) != 0,
-                             m->listeners[i].index, fd) != 0)
+        if (zl_sockets_adopt(&supervisor->sockets, &address, m->listeners[i].flags, m->listeners[i].index, fd) != 0)
             return -1;
     }
     return 0;

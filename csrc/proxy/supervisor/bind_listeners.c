@@ -2,7 +2,12 @@
 /* Binding is repeated for each snapshot, so an address that was in use is tried again. */
 #include "proxy/supervisor/bind_listeners.h"
 
+#include <errno.h>
+#include <string.h>
+#include <sys/random.h>
+
 #include "proxy/formats/counters.h"
+#include "proxy/formats/link.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/state.h"
 
@@ -21,6 +26,24 @@ static void record_failure(struct zl_supervisor *supervisor, struct zl_bind_fail
     if (bind_failures->count < ZL_CONTROL_MAX_FAILED)
         bind_failures->first[bind_failures->count] = (struct zl_control_failed){.listener = listener, .error = error};
     bind_failures->count++;
+}
+
+/* Return 0 or an errno. */
+static int create_quic_key(struct zl_counters_header *counters) {
+    static const uint8_t NONE[sizeof counters->quic_key];
+    if (memcmp(counters->quic_key, NONE, sizeof NONE) != 0)
+        return 0;
+    return getrandom(counters->quic_key, sizeof NONE, 0) == -1 ? errno : 0; /* so few bytes arrive whole */
+}
+
+/* Return 0 or an errno. */
+static int bind_listener(struct zl_supervisor *supervisor, const struct zl_snapshot_listener *listener,
+                         const struct zl_address *address) {
+    if (listener->kind != ZL_LISTENER_QUIC)
+        return zl_sockets_bind(&supervisor->sockets, address,
+                               (listener->flags & ZL_LISTENER_FREEBIND) != 0 ? ZL_LINK_FREEBIND : 0);
+    int error = create_quic_key(supervisor->counters);
+    return error != 0 ? error : zl_sockets_bind(&supervisor->sockets, address, ZL_LINK_QUIC);
 }
 
 /* Also for sockets that were adopted: an earlier release has bound them, or the setting has changed. */
@@ -44,14 +67,28 @@ void zl_bind_listeners(struct zl_supervisor *supervisor, struct zl_bind_failures
     zl_counters_assign(supervisor->counters, &snapshot); /* must precede the first request counted in these slots */
     for (uint32_t i = 0; i < zl_snapshot_count(&snapshot, ZL_SECTION_LISTENERS); i++) {
         struct zl_address address = zl_snapshot_listener_address(&snapshot.listeners[i]);
-        if (zl_sockets_find(&supervisor->sockets, &address) != ZL_SOCKETS_NONE)
+        if (zl_sockets_find_listener(&supervisor->sockets, &snapshot.listeners[i]) != ZL_SOCKETS_NONE)
             continue;
-        int error =
-            zl_sockets_bind(&supervisor->sockets, &address, (snapshot.listeners[i].flags & ZL_LISTENER_FREEBIND) != 0);
+        int error = bind_listener(supervisor, &snapshot.listeners[i], &address);
         if (error == 0)
             send_to_serving_worker(supervisor, &address);
         else
             record_failure(supervisor, bind_failures, i, &address, error);
     }
     choose_congestion(&supervisor->sockets, &snapshot);
+    zl_steer_listeners(supervisor);
+}
+
+void zl_steer_listeners(struct zl_supervisor *supervisor) {
+    const struct zl_worker_process *serving = zl_supervisor_serving_worker(supervisor);
+    if (serving == NULL)
+        return; /* packets wait in the sockets, as connections do in the queues of TCP */
+    struct zl_steering steering = {.serving_lane = supervisor->state.serving,
+                                   .threads = (uint8_t)serving->limits.threads};
+    for (uint32_t lane = 0; lane < ZL_COUNTERS_LANES; lane++)
+        if (supervisor->workers[lane].pid != 0)
+            steering.live_lanes |= (uint8_t)(1u << lane);
+    int error = zl_sockets_steer(&supervisor->sockets, steering);
+    if (error != 0)
+        zl_supervisor_log(supervisor, "steering-failed errno=%d", error);
 }

@@ -17,4 +17,7 @@ struct zl_bind_failures {
  * them to the serving worker. *bind_failures is set to the listeners that failed; they are tried again at each call. */
 void zl_bind_listeners(struct zl_supervisor *supervisor, struct zl_bind_failures *bind_failures);
 
+/* Send new QUIC clients to the serving worker, and the others to their own. Call it after workers have changed. */
+void zl_steer_listeners(struct zl_supervisor *supervisor);
+
 #endif

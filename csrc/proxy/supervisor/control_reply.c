@@ -37,7 +37,8 @@ static void describe_worker(const struct zl_worker_process *worker, struct zl_co
                                 (worker->is_tls_refused ? ZL_CONTROL_WORKER_TLS_REFUSED : 0) |
                                 (worker->takes_switches ? ZL_CONTROL_WORKER_SWITCHES : 0) |
                                 (worker->reads_unready ? ZL_CONTROL_WORKER_READS_UNREADY : 0) |
-                                (worker->reads_congestion ? ZL_CONTROL_WORKER_READS_CONGESTION : 0);
+                                (worker->reads_congestion ? ZL_CONTROL_WORKER_READS_CONGESTION : 0) |
+                                (worker->serves_http3 ? ZL_CONTROL_WORKER_HTTP3 : 0);
 }
 
 void zl_control_send_reply(struct zl_supervisor *supervisor, const struct zl_pending_request *pending,
@@ -61,8 +62,8 @@ void zl_control_send_reply(struct zl_supervisor *supervisor, const struct zl_pen
         .software = "zlayer-dataplane " ZL_DATAPLANE_VERSION,
         .supervisor_generation = supervisor->options.generation,
         /* until a ready worker says otherwise */
-        .worker_flags =
-            ZL_CONTROL_WORKER_SWITCHES | ZL_CONTROL_WORKER_READS_UNREADY | ZL_CONTROL_WORKER_READS_CONGESTION,
+        .worker_flags = ZL_CONTROL_WORKER_SWITCHES | ZL_CONTROL_WORKER_READS_UNREADY |
+                        ZL_CONTROL_WORKER_READS_CONGESTION | (ZL_HAS_HTTP3 ? ZL_CONTROL_WORKER_HTTP3 : 0),
         .draining = zl_workers_count(supervisor, ZL_LANE_DRAINING),
         .max_memory_mib = supervisor->options.limits.max_memory_mib,
         .tls_records = supervisor->options.limits.tls_records,

@@ -23,6 +23,7 @@
 #include "proxy/formats/link.h"
 #include "proxy/supervisor/access_log_file.h"
 #include "proxy/supervisor/adopt.h"
+#include "proxy/supervisor/bind_listeners.h"
 #include "proxy/supervisor/control.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/snapshot_queue.h"
@@ -292,6 +293,7 @@ static void run_once(struct zl_supervisor *supervisor) {
     if (zl_snapshot_queue_advance(supervisor))
         zl_adopt_replace_worker(supervisor);
     zl_workers_run_due(supervisor);
+    zl_steer_listeners(supervisor);
 }
 
 static void remove_sockets(const struct zl_supervisor *supervisor) {

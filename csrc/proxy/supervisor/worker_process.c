@@ -295,6 +295,7 @@ static void handle_ready(struct zl_supervisor *supervisor, struct zl_worker_proc
     worker->takes_switches = (message->sequence & ZL_LINK_SWITCHES) != 0;
     worker->reads_unready = (message->sequence & ZL_LINK_READS_UNREADY) != 0;
     worker->reads_congestion = (message->sequence & ZL_LINK_READS_CONGESTION) != 0;
+    worker->serves_http3 = (message->sequence & ZL_LINK_HTTP3) != 0;
     if (worker->is_tls_refused) {
         zl_supervisor_log(supervisor,
                           "tls-self-test pid=%d text=\"our TLS record layer failed its self-test: libssl is used\"",

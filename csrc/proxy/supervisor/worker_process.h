@@ -26,6 +26,7 @@ struct zl_worker_process {
     bool takes_switches;   /* ZL_LINK_SWITCHES */
     bool reads_unready;    /* ZL_LINK_READS_UNREADY */
     bool reads_congestion; /* ZL_LINK_READS_CONGESTION */
+    bool serves_http3;     /* ZL_LINK_HTTP3 */
     bool is_applying;      /* draining: the worker has not replied to the last snapshot yet */
     /* this build cannot read the worker's snapshot, so the worker is replaced when the next snapshot arrives */
     bool has_unreadable_snapshot;

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "proxy/supervisor/bind_listeners.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/quarantine.h"
 #include "proxy/supervisor/snapshot_queue.h"
@@ -56,6 +57,7 @@ static struct zl_supervisor_event hand_over(struct zl_supervisor *supervisor) {
     struct zl_worker_process *old =
         supervisor->state.other == ZL_NO_WORKER ? NULL : &supervisor->workers[supervisor->state.other];
     supervisor->options.limits = worker->limits;
+    zl_steer_listeners(supervisor); /* before the predecessor drains */
     int error = zl_sockets_set_active(&supervisor->sockets, worker->limits.threads);
     if (error != 0)
         zl_supervisor_log(supervisor, "sockets-kept errno=%d", error);

@@ -9,6 +9,7 @@
 #define ZL_LISTENER_NONE UINT32_MAX
 
 struct zl_dns_port;
+struct zl_quic_port;
 struct zl_udp_port;
 struct zl_thread;
 
@@ -20,6 +21,8 @@ struct zl_listener {
     uint8_t kind;              /* enum zl_listener_kind */
     struct zl_udp_port *udp;   /* state of a UDP listener; NULL: it is not served */
     struct zl_dns_port *dns;   /* state of a DNS listener over UDP */
+    struct zl_quic_port *quic; /* state of a QUIC listener */
+    bool has_http3 : 1;        /* a QUIC listener at this address and port is served, or this is one */
     bool needs_preread : 1;    /* result of zl_preread_is_needed */
     bool is_public : 1;        /* at the node's own addresses, not at a virtual one */
     uint64_t flooded_until_ns; /* an HTTP/2 client has flooded shortly before */

@@ -63,6 +63,8 @@ struct zl_shared {
     void *counters;
     uint32_t first_block; /* in the counters memory: thread i uses block first_block + i */
     uint32_t threads;
+    uint32_t lane;  /* of this worker, in the counters memory */
+    bool has_http3; /* QUIC listeners are served */
     uint32_t max_connections;
     struct zl_http_limits limits;
     struct zl_quota quota;
@@ -86,12 +88,14 @@ struct zl_shared {
     _Atomic uint64_t epoch;
     _Atomic uint32_t open_connections; /* connections of all threads; relaxed, because it is only compared */
     _Atomic uint64_t h2_grown_bytes;   /* growth of all HTTP/2 windows (conn/h2_window.h); relaxed */
+    _Atomic uint64_t quic_bytes; /* memory of all QUIC connections; each thread adds its change after a turn; relaxed */
     /* main thread (release), threads (acquire); the main thread then wakes them */
     _Atomic bool is_draining;
     /* main thread, before is_draining (release): how long an idle client may take for its next request, which is
      * answered with Connection: close */
     _Atomic uint32_t drain_idle_ms;
-    _Atomic bool is_ending; /* set by the main thread: leave the main loop, at the end of a drain or a test */
+    _Atomic uint64_t drain_until_ns; /* written like drain_idle_ms: when the worker exits at the latest */
+    _Atomic bool is_ending;          /* set by the main thread: leave the main loop, at the end of a drain or a test */
 };
 
 struct zl_thread {
@@ -114,8 +118,9 @@ struct zl_thread {
     /* State of the modules. */
     struct zl_listeners *listeners;
     struct zl_prereads *prereads;
-    struct zl_dns *dns; /* owned; NULL until the first DNS listener */
-    struct zl_udp *udp; /* owned; NULL until the first UDP listener */
+    struct zl_dns *dns;          /* owned; NULL until the first DNS listener */
+    struct zl_udp *udp;          /* owned; NULL until the first UDP listener */
+    struct zl_quic_thread *quic; /* owned; NULL until the first QUIC listener */
     struct zl_thread_tcp *tcp;
     struct zl_thread_clients *clients;
     struct zl_thread_exchanges *exchanges;

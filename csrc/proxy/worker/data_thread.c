@@ -25,6 +25,7 @@
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/layer4/tcp_wait_queue.h"
 #include "proxy/layer4/udp.h"
+#include "proxy/quic/quic.h"
 #include "proxy/records/access_log.h"
 #include "proxy/worker/listeners.h"
 #include "proxy/worker/load_shedding.h"
@@ -157,6 +158,7 @@ void zl_thread_fini(struct zl_thread *t) {
     if (t->listeners == NULL)
         return; /* zl_thread_init has failed early */
     zl_thread_clients_close_all(t);
+    zl_quic_close_all(t);
     zl_cache_turn_abort_all(t);
     zl_preread_close_all(t);
     zl_tcp_close_all(t);
@@ -170,6 +172,7 @@ void zl_thread_fini(struct zl_thread *t) {
         zl_loop_fini(&t->loop);
     zl_send_batch_fini(&t->send_batch);
     zl_udp_fini(t);
+    zl_quic_fini(t);
     zl_dns_fini(t);
     fini_modules(t);
     zl_slab_fini(&t->listener_slab);
@@ -229,6 +232,7 @@ static void begin_drain(struct zl_thread *t) {
     zl_thread_exchanges_close_idle(t);
     zl_backend_h2s_drain_unrouted(t);
     zl_dns_drain(t);
+    zl_quic_drain(t);
     zl_list_each (node, &t->clients->all) {
         struct zl_client *c = ZL_CONTAINER_OF(node, struct zl_client, conn.retired.node);
         if (c->state == ZL_CLIENT_H2)
@@ -255,6 +259,8 @@ static void run_ready_connections(struct zl_thread *t) {
     zl_backend_h2s_run_ready(t);
     zl_thread_clients_run_ready(t);
     zl_thread_tcp_run_ready(t);
+    if (t->quic != NULL)
+        zl_quic_run_ready(t);
 }
 
 /* Return whether connections have work to do for which no further event will arrive. */
@@ -278,6 +284,8 @@ void zl_thread_turn(struct zl_thread *t, uint64_t until_ns) {
     run_ready_connections(t);
     zl_send_batch_flush(&t->send_batch); /* sent before the handshakes, which take long */
     zl_handshakes_run(t);
+    if (t->quic != NULL)
+        zl_quic_run_handshakes(t);
     if (t->cache != NULL)
         zl_cache_turn_run(t);
     if (!zl_list_is_empty(&t->exchanges->wait_queue.rushed))
@@ -296,6 +304,8 @@ void zl_thread_turn(struct zl_thread *t, uint64_t until_ns) {
         apply_routing(t, epoch);
     if (atomic_load_explicit(&t->shared->is_draining, memory_order_acquire) && !t->is_draining)
         begin_drain(t);
+    if (t->quic != NULL)
+        zl_quic_flush_all(t);
     zl_h2_flush_all(t);
     if (t->tls.content_in + t->tls.content_out > 0)
         count_tls(t);
@@ -320,6 +330,8 @@ void zl_thread_run(struct zl_thread *t) {
         uint64_t until_ns = min_ns(t->listeners->paused_until_ns, zl_udp_sweep_ns(t->udp));
         until_ns = min_ns(until_ns, t->loop.now_ns + MAX_SLEEP_MS * ZL_NS_PER_MS);
         until_ns = min_ns(until_ns, zl_pipes_sweep_ns(t->pipes));
+        if (t->quic != NULL)
+            until_ns = min_ns(until_ns, zl_quic_due_ns(t));
         if (t->cache != NULL)
             until_ns = min_ns(until_ns, zl_cache_turn_due_ns(t));
         zl_thread_turn(t, min_ns(until_ns, zl_load_shedding_due_ns(t)));

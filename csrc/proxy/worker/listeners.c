@@ -6,6 +6,7 @@
 
 #include <errno.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/eventfd.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -19,6 +20,7 @@
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/formats/sockets.h"
 #include "proxy/layer4/udp.h"
+#include "proxy/quic/quic.h"
 #include "proxy/records/events.h"
 #include "proxy/worker/preread.h"
 #include "zl/err.h"
@@ -142,6 +144,11 @@ static void on_queries(struct zl_loop *loop, struct zl_watch *watch, uint32_t ev
     zl_dns_read_datagrams(zl_thread_of(loop), ZL_CONTAINER_OF(watch, struct zl_listener, watch));
 }
 
+static void on_packets(struct zl_loop *loop, struct zl_watch *watch, uint32_t events) {
+    (void)events;
+    zl_quic_on_readable(zl_thread_of(loop), ZL_CONTAINER_OF(watch, struct zl_listener, watch));
+}
+
 /* Prepare the listener for its protocol. Return the function that handles its events, or NULL if it cannot be
  * served. */
 static zl_watch_call *prepare_listener(struct zl_thread *t, struct zl_listener *listener, int fd) {
@@ -149,6 +156,7 @@ static zl_watch_call *prepare_listener(struct zl_thread *t, struct zl_listener *
     case ZL_LISTENER_UDP:     return zl_udp_open_port(t, listener, fd) == ZL_OK ? on_datagrams : NULL;
     case ZL_LISTENER_DNS_UDP: return zl_dns_open(t, listener, fd) == ZL_OK ? on_queries : NULL;
     case ZL_LISTENER_DNS_TCP: return zl_dns_open(t, listener, -1) == ZL_OK ? on_event : NULL;
+    case ZL_LISTENER_QUIC:    return zl_quic_open_port(t, listener, fd) == ZL_OK ? on_packets : NULL;
     case ZL_LISTENER_HTTP:
     case ZL_LISTENER_TCP:     return on_event;
     }
@@ -159,6 +167,7 @@ static void close_listener(struct zl_thread *t, uint32_t id) {
     struct zl_listener *listener = t->listeners->all[id];
     t->listeners->all[id] = NULL;
     zl_udp_close_port(t, listener);
+    zl_quic_close_port(t, listener);
     zl_dns_close(t, listener);
     zl_loop_unwatch(&t->loop, &listener->watch);
     listener->index = ZL_LISTENER_NONE;
@@ -189,6 +198,20 @@ static struct zl_listener *create_listener(struct zl_thread *t, uint32_t id) {
     return listener;
 }
 
+/* Return whether the listener's clients may use HTTP/3 at the same address and port. */
+static bool has_http3(const struct zl_thread *t, const struct zl_snapshot_listener *own) {
+    const struct zl_snapshot *s = &t->routing->snapshot;
+    if (!t->shared->has_http3 || (own->flags & (ZL_LISTENER_TLS | ZL_LISTENER_FREEBIND)) != ZL_LISTENER_TLS)
+        return false;
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_LISTENERS); i++) {
+        const struct zl_snapshot_listener *l = &s->listeners[i];
+        if (l->kind == ZL_LISTENER_QUIC && l->port == own->port && l->family == own->family &&
+            memcmp(l->address, own->address, sizeof l->address) == 0)
+            return t->routing->listener_ids[i] != ZL_ROUTING_NONE;
+    }
+    return false;
+}
+
 static void attach_socket(struct zl_thread *t, uint32_t id, uint32_t index, int fd) {
     struct zl_listener **slot = slot_of(t, id);
     if (slot == NULL)
@@ -200,10 +223,23 @@ static void attach_socket(struct zl_thread *t, uint32_t id, uint32_t index, int 
     listener->kind = t->routing->snapshot.listeners[index].kind;
     listener->is_public = (t->routing->snapshot.listeners[index].flags & ZL_LISTENER_FREEBIND) == 0;
     listener->needs_preread = zl_preread_is_needed(&t->routing->snapshot, index);
+    listener->has_http3 = has_http3(t, &t->routing->snapshot.listeners[index]);
     zl_watch_call *call = prepare_listener(t, listener, fd);
     if (call == NULL ||
         (listener->watch.fd == -1 && zl_loop_watch(&t->loop, &listener->watch, fd, ZL_LOOP_LEVEL, call) != ZL_OK))
         close_listener(t, id);
+}
+
+/* Attach this thread's sockets in this worker's lane (formats/sockets.h). Those beyond the first get only packets of
+ * a worker with more threads that has crashed. */
+static void attach_quic_sockets(struct zl_thread *t, const struct zl_routing *routing, uint32_t index) {
+    uint32_t first_id = routing->listener_ids[index] * ZL_SOCKETS_PER_GROUP_MAX;
+    uint32_t step = routing->threads * ZL_COUNTERS_LANES;
+    for (uint32_t i = t->index * ZL_COUNTERS_LANES + t->shared->lane; i < routing->width; i += step) {
+        int fd = routing->listener_fds[index * routing->width + i];
+        if (fd != -1)
+            attach_socket(t, first_id + i, index, fd);
+    }
 }
 
 /* Attach this thread's sockets of one listener: normally one, more if the previous worker had more threads. */
@@ -220,10 +256,14 @@ void zl_listeners_apply(struct zl_thread *t, const struct zl_routing *routing) {
     for (uint32_t id = 0; id < t->listeners->count; id++)
         if (t->listeners->all[id] != NULL)
             t->listeners->all[id]->index = ZL_LISTENER_NONE;
-    for (uint32_t i = 0; i < zl_snapshot_count(&routing->snapshot, ZL_SECTION_LISTENERS); i++)
-        /* a listener without an id could not be bound, which the supervisor has reported */
-        if (routing->listener_ids[i] != ZL_ROUTING_NONE)
+    for (uint32_t i = 0; i < zl_snapshot_count(&routing->snapshot, ZL_SECTION_LISTENERS); i++) {
+        if (routing->listener_ids[i] == ZL_ROUTING_NONE)
+            continue; /* the listener could not be bound, which the supervisor has reported */
+        if (routing->snapshot.listeners[i].kind != ZL_LISTENER_QUIC)
             attach_sockets(t, routing, i);
+        else if (t->shared->has_http3)
+            attach_quic_sockets(t, routing, i);
+    }
     for (uint32_t id = 0; id < t->listeners->count; id++)
         if (t->listeners->all[id] != NULL && t->listeners->all[id]->index == ZL_LISTENER_NONE)
             close_listener(t, id);
@@ -241,11 +281,18 @@ void zl_listeners_reindex(struct zl_thread *t, const struct zl_routing *routing)
             if (t->listeners->all[id] != NULL && t->listeners->all[id]->kind == routing->snapshot.listeners[i].kind)
                 t->listeners->all[id]->index = i;
     }
+    for (uint32_t id = 0; id < t->listeners->count; id++) {
+        struct zl_listener *listener = t->listeners->all[id];
+        if (listener != NULL && listener->index != ZL_LISTENER_NONE)
+            listener->has_http3 = has_http3(t, &routing->snapshot.listeners[listener->index]);
+        else if (listener != NULL && listener->kind == ZL_LISTENER_QUIC)
+            close_listener(t, id); /* the supervisor can bind the port again only after that */
+    }
 }
 
 void zl_listeners_stop_accepting(struct zl_thread *t) {
     for (uint32_t id = 0; id < t->listeners->count; id++)
-        if (t->listeners->all[id] != NULL) {
+        if (t->listeners->all[id] != NULL && t->listeners->all[id]->kind != ZL_LISTENER_QUIC) {
             zl_loop_unwatch(&t->loop, &t->listeners->all[id]->watch);
             zl_udp_drain_port(t, t->listeners->all[id]);
         }

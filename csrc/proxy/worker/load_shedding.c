@@ -11,6 +11,7 @@
 #include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/layer4/tcp.h"
+#include "proxy/quic/quic.h"
 #include "proxy/records/events.h"
 
 #define LOOK_NS       (10 * ZL_NS_PER_MS)
@@ -186,6 +187,8 @@ void zl_load_shedding_run(struct zl_thread *t) {
         close_idle(t);
     if (t->pressure >= ZL_PRESSURE_CUT)
         abort_stuck(t);
+    if (t->pressure >= ZL_PRESSURE_IDLE && t->quic != NULL)
+        zl_quic_shed(t);
 }
 
 uint64_t zl_load_shedding_due_ns(const struct zl_thread *t) {

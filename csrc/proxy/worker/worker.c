@@ -29,6 +29,7 @@
 #include "proxy/formats/counters.h"
 #include "proxy/formats/link.h"
 #include "proxy/formats/sockets.h"
+#include "proxy/quic/quic.h"
 #include "proxy/records/access_log.h"
 #include "proxy/worker/data_thread.h"
 #include "proxy/worker/privileges.h"
@@ -61,12 +62,11 @@ struct process {
     int link_fd;          /* -1: no supervisor */
     int worker_socket_fd; /* the listening worker.sock; -1: closed, a successor has it */
     int counters_fd;
-    int self_fd;             /* pidfd of this process, for a new supervisor */
-    int snapshot_fd;         /* -1: none yet */
-    int import_fd;           /* has the cache of the former worker; -1: none */
-    uint64_t drain_until_ns; /* 0: not draining */
-    uint64_t cache_until_ns; /* draining: when the cache is emptied; 0: that is done */
-    uint32_t lane;
+    int self_fd;                /* pidfd of this process, for a new supervisor */
+    int snapshot_fd;            /* -1: none yet */
+    int import_fd;              /* has the cache of the former worker; -1: none */
+    uint64_t drain_until_ns;    /* 0: not draining */
+    uint64_t cache_until_ns;    /* draining: when the cache is emptied; 0: that is done */
     uint8_t traits;             /* enum zl_link_traits */
     bool is_serving;            /* the supervisor has sent SERVE */
     bool has_successor;         /* draining, and a successor serves */
@@ -124,8 +124,7 @@ static void publish_routing(struct process *p, struct zl_routing *routing) {
 
 static void set_listener_fds(struct process *p, struct zl_routing *routing) {
     for (uint32_t i = 0; i < zl_snapshot_count(&routing->snapshot, ZL_SECTION_LISTENERS); i++) {
-        struct zl_address address = zl_snapshot_listener_address(&routing->snapshot.listeners[i]);
-        uint32_t index = zl_sockets_find(&p->sockets, &address);
+        uint32_t index = zl_sockets_find_listener(&p->sockets, &routing->snapshot.listeners[i]);
         if (index == ZL_SOCKETS_NONE)
             continue;
         const struct zl_socket_group *group = &p->sockets.groups[index];
@@ -186,6 +185,8 @@ static int apply_snapshot(struct process *p, int fd) {
     if (p->drain_until_ns == 0)
         /* the threads have closed the listeners that were removed */
         zl_sockets_prune(&p->sockets, &routing->snapshot);
+    else if (p->has_stopped_accepting)
+        zl_sockets_close(&p->sockets, &routing->snapshot);
     if (p->snapshot_fd != -1)
         close(p->snapshot_fd);
     p->snapshot_fd = fd;
@@ -207,7 +208,8 @@ static void begin_drain(struct process *p, uint64_t grace_ms, uint32_t idle_ms, 
         p->worker_socket_fd = -1;
     }
     atomic_store_explicit(&p->shared.drain_idle_ms, idle_ms, memory_order_relaxed);
-    atomic_store_explicit(&p->shared.is_draining, true, memory_order_release); /* also publishes drain_idle_ms */
+    atomic_store_explicit(&p->shared.drain_until_ns, p->drain_until_ns, memory_order_relaxed);
+    atomic_store_explicit(&p->shared.is_draining, true, memory_order_release); /* also publishes both */
     wake_all(p);
 }
 
@@ -238,8 +240,7 @@ static void handle_message(struct process *p, const struct zl_link_message *m, c
     if (m->type == ZL_LINK_LISTENERS) {
         for (uint32_t i = 0; i < m->count; i++) {
             struct zl_address address = zl_link_address(&m->listeners[i]);
-            zl_sockets_adopt(&p->sockets, &address, (m->listeners[i].flags & ZL_LINK_FREEBIND) != 0,
-                             m->listeners[i].index, fds[i]);
+            zl_sockets_adopt(&p->sockets, &address, m->listeners[i].flags, m->listeners[i].index, fds[i]);
         }
     } else if (m->type == ZL_LINK_SNAPSHOT && fd_count == 1) {
         answer_applied(p, m->sequence, apply_snapshot(p, fds[0]));
@@ -280,7 +281,7 @@ static void read_link(struct process *p) {
 static int send_state(struct process *p, int sock) {
     struct zl_link_message message;
     zl_link_init(&message, ZL_LINK_STATE);
-    message.sequence = p->lane;
+    message.sequence = p->shared.lane;
     message.pid = (uint32_t)getpid();
     message.threads = p->shared.threads;
     message.max_connections = p->shared.max_connections;
@@ -354,7 +355,8 @@ static bool advance_drain(struct process *p) {
         return false;
     if (!p->has_stopped_accepting && have_all_stopped_accepting(p)) {
         p->has_stopped_accepting = true;
-        zl_sockets_close(&p->sockets); /* from now on, new clients reach the successor or are refused */
+        /* from now on, new clients reach the successor or are refused */
+        zl_sockets_close(&p->sockets, p->routing != NULL ? &p->routing->snapshot : NULL);
         report_stopped_accepting(p);
     }
     if (p->cache_until_ns != 0 &&
@@ -469,7 +471,7 @@ static int receive_setup(struct process *p) {
     const struct zl_counters_header *counters = p->shared.counters;
     if (message.sequence >= counters->lanes || message.arg + p->shared.threads > counters->threads)
         return ZL_EPROTO;
-    p->lane = (uint32_t)message.sequence;
+    p->shared.lane = (uint32_t)message.sequence;
     p->shared.first_block = (uint32_t)message.arg;
     return ZL_OK;
 }
@@ -520,6 +522,8 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
     bool is_right = p->tls.has_own_records;
     p->traits = !options->has_own_records ? ZL_LINK_TLS_LIBSSL : !is_right ? ZL_LINK_TLS_REFUSED : 0;
     p->traits |= ZL_LINK_APPLIES_WHILE_DRAINING | ZL_LINK_SWITCHES | ZL_LINK_READS_UNREADY | ZL_LINK_READS_CONGESTION;
+    p->shared.has_http3 = zl_quic_selftest();
+    p->traits |= p->shared.has_http3 ? ZL_LINK_HTTP3 : 0;
     p->tls.has_own_records = is_right && options->has_own_records;
     if (zl_privileges_drop(options->uid, options->gid) == -1)
         return ZL_EIO;
@@ -548,7 +552,7 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
     if (p->shared.compressor == NULL)
         return ZL_EIO;
     /* No external input has been read yet. */
-    enum zl_confined confined = zl_seccomp_install(zl_counters_lane_at(p->shared.counters, p->lane));
+    enum zl_confined confined = zl_seccomp_install(zl_counters_lane_at(p->shared.counters, p->shared.lane));
     report_ready(p, confined);
     p->traits |= confined == ZL_CONFINED_YES ? ZL_LINK_CONFINED : 0;
     return ZL_OK;

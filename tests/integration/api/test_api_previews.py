@@ -125,6 +125,7 @@ async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
         "env: {A: $S:shop/key}": "not granted to shop-preview",
         "env: {A: $S:common}": "not granted to shop-preview",
         f"endpoints: [{{{public}, protocol: http, host: other.example.com}}]": "cannot have the host",
+        f"endpoints: [{{{public}, protocol: https, http3: true}}]": "production does not use HTTP/3",
         f"endpoints: [{{{public}, protocol: http, listen: 8099}}]": "does not listen",
         f"endpoints: [{{{public}, protocol: http}}, {{{tcp}}}]": "can be public",
     }

@@ -90,6 +90,7 @@ REFUSED = {
     "Endpoint.proxy_protocol": (public(BEHIND_BALANCER), "", BANK, "port 80 does not expect a PROXY header"),
     "Endpoint.tls_secret": (public("host: a.example, tls: manual, tls_secret: bank"), "", "", "certificate bank"),
     "Endpoint.dns": (public("host: www.example, dns: auto"), public("host: www.example"), "", "DNS records of www"),
+    "Endpoint.http3": (public("host: a.example, http3: true"), public("host: a.example"), "", "`http3` is new"),
     "OidcAuth.provider": (public("host: a.example, auth: {oidc: staff, users: ['@a.example']}"), "", "", "staff"),
     "ForwardAuth.service": (public(FORWARD), "", BANK, "web.bank is not open"),
     "ForwardAuth.path": (public(FORWARD.replace("check", "delete")), public(FORWARD), BANK, "not open"),

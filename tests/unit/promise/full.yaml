@@ -101,6 +101,7 @@ services:
         sticky: true
         buffering: false
         load_shedding: false
+        http3: true
         auth: {forward: login.sso, path: /verify, copy: X-User, sign_in: /in, except: /open}
       - name: oidc
         protocol: https

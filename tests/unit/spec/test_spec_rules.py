@@ -319,6 +319,30 @@ def test_sticky_is_refused_where_no_cookie_can_select_the_replica(fields: str, e
     assert (len(parsed.errors), expected in texts(parsed)) == (1, True)
 
 
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ("protocol: http, expose: public", "http3 is only for https"),
+        ("protocol: https", "http3 is only for public endpoints"),
+        ("protocol: https, expose: public, tls: passthrough", "http3 needs decrypted requests"),
+        ("protocol: https, expose: public, proxy_protocol: in", "send a PROXY header"),
+    ],
+)
+def test_http3_is_refused_where_the_proxy_cannot_serve_it(fields: str, expected: str) -> None:
+    parsed = web(f"endpoints: [{{name: a, port: 80, host: a.test, http3: true, {fields}}}]")
+    assert (len(parsed.errors), expected in texts(parsed)) == (1, True), texts(parsed)
+
+
+@pytest.mark.parametrize("listen", ["443", "'192.0.2.1:443'"])
+@pytest.mark.parametrize("is_udp_first", [False, True])
+def test_http3_conflicts_with_a_udp_endpoint_on_its_port(listen: str, is_udp_first: bool) -> None:
+    site = "{name: a, protocol: https, port: 80, expose: public, host: a.test, http3: HTTP3}"
+    game = f"{{name: b, protocol: udp, port: 81, expose: public, listen: {listen}}}"
+    body = f"endpoints: [{game}, {site}]" if is_udp_first else f"endpoints: [{site}, {game}]"
+    assert web(body.replace("HTTP3", "false")).errors == ()
+    assert "port 443/udp is already in use" in texts(web(body.replace("HTTP3", "true")))
+
+
 def test_an_ipv6_host_is_stored_as_browsers_send_it() -> None:
     body = "endpoints: [{name: a, protocol: https, port: 80, expose: public, host: 'HOST'}]"
     for host in ("2001:DB8:0::7", "[2001:db8::7]"):

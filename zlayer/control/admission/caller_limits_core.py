@@ -197,6 +197,8 @@ def _why_refused(
             why = f"the DNS records of {name.name} are new"
         case "node":
             why = f"`mode: {name.name}` is new on these nodes, and keeps other services from them"
+        case "http3":
+            why = "`http3` is new, and opens a UDP port of the proxy that all deployments share"
         case "machine":
             why = f"it asks these nodes for something new: {name.name}"
     return why

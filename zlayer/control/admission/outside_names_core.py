@@ -15,7 +15,9 @@ from zlayer.model.edge.http_rules import ForwardAuth, OidcAuth
 from zlayer.model.text_references import find_references
 from zlayer.spec import parse_reference
 
-Kind: TypeAlias = Literal["image", "login", "certificate", "dns", "provider", "service", "variable", "node", "machine"]
+Kind: TypeAlias = Literal[
+    "image", "login", "certificate", "dns", "provider", "service", "variable", "node", "machine", "http3"
+]
 
 # Programs, time zones and public certificates of the machine: to read them gives nothing of another deployment
 _SYSTEM_PATHS = frozenset({"/usr", "/usr/share/zoneinfo", "/etc/localtime", "/etc/timezone", "/etc/ssl/certs"})
@@ -49,6 +51,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
         "Endpoint.proxy_protocol": "host",
         "Endpoint.tls_secret": "certificate",
         "Endpoint.dns": "dns",
+        "Endpoint.http3": "http3",
         "OidcAuth.provider": "provider",
         "ForwardAuth.service": "service",
         "ForwardAuth.path": "service",
@@ -194,6 +197,8 @@ def _find_in_endpoint(endpoint: Endpoint) -> Iterator[tuple[OutsideName, str]]:
         yield OutsideName("certificate", endpoint.tls_secret), "tls_secret"
     for host in endpoint.hosts if endpoint.dns == "auto" else ():
         yield OutsideName("dns", host), "dns"
+    if endpoint.http3:  # a fault in the libraries would end the connections of all deployments
+        yield OutsideName("http3", "HTTP/3", (endpoint.listen_address, endpoint.listen)), "http3"
     auth = endpoint.auth
     if isinstance(auth, OidcAuth):
         yield OutsideName("provider", auth.provider), "auth"

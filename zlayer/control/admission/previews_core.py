@@ -257,6 +257,7 @@ def _endpoints(spec: Deployment) -> Iterator[tuple[str, Endpoint]]:
 def _refuse_names(spec: Deployment, production: Deployment) -> Iterator[tuple[str, str]]:
     """Yield place and reason for everything of nodes and of other deployments."""
     certificates = {name.name for name, _ in find_outside_names(production) if name.kind == "certificate"}
+    has_http3 = any(endpoint.http3 for _, endpoint in _endpoints(production))
     for name, where in find_outside_names(spec):
         match name.kind:
             case "image" | "dns" | "login":  # checked by the caller's limits, with the endpoints, and below
@@ -267,6 +268,9 @@ def _refuse_names(spec: Deployment, production: Deployment) -> Iterator[tuple[st
             case "service":
                 if name.name.partition(".")[2].lower() != spec.key:
                     yield where, f"it cannot reach {name.name}"
+            case "http3":
+                if not has_http3:
+                    yield where, "production does not use HTTP/3"
             case "provider":
                 yield where, f"it cannot use the identity provider {name.name}"
             case "variable":

@@ -459,6 +459,7 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         sticky=endpoint.sticky,
         buffering=endpoint.buffering,
         load_shedding=endpoint.load_shedding,
+        http3=endpoint.http3,
         scales_by_requests=targets.counts_requests,
         release_limit=(targets.concurrency or 0) if may_sleep or source.is_growing else 0,
         is_growing=source.is_growing,

@@ -119,6 +119,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     scales_by_requests: bool = False  # the node reports a surge of requests at once
     release_limit: int = 0  # held requests that a backend gets at a time; 0: the data plane's default
     is_growing: bool = False  # further backends are expected, so the first ones do not get all held requests
+    http3: bool = False  # see Endpoint and `Listener.offers_http3`
 
     @property
     def has_rules(self) -> bool:
@@ -145,6 +146,12 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
     proxy_in: bool = False
     trusted: tuple[str, ...] = ()
     private_port: int = 0  # what the data plane binds, if nftables translates `port`; added by the agent
+
+    @property
+    def offers_http3(self) -> bool:
+        """Whether the same port of UDP is to serve HTTP/3. QUIC has no PROXY header."""
+        is_possible = self.tls and not self.internal and not self.proxy_in
+        return is_possible and any(route.http3 for route in self.routes)
 
 
 class Routing(msgspec.Struct, frozen=True, kw_only=True):
@@ -179,3 +186,4 @@ class RoutingApplied(msgspec.Struct, frozen=True, kw_only=True):
     failed: tuple[tuple[str, int, str], ...] = ()  # address, port and reason of listeners that could not be opened
     left_out: tuple[LeftOut, ...] = ()
     names_at: tuple[str, ...] = ()  # addresses of the DNS service
+    http3_problem: str = ""  # why endpoints with `http3` are served only over TCP, and what to do

@@ -84,6 +84,11 @@ class Reply(msgspec.Struct, frozen=True):
         return bool(self.worker_flags & layout.CONTROL_WORKER_READS_CONGESTION)
 
     @property
+    def serves_http3(self) -> bool:
+        """Whether supervisor and worker serve HTTP/3."""
+        return bool(self.worker_flags & layout.CONTROL_WORKER_HTTP3)
+
+    @property
     def has_own_records(self) -> bool:
         """Whether the worker itself encrypts TLS 1.3 records; otherwise libssl does."""
         is_refused = bool(self.worker_flags & layout.CONTROL_WORKER_TLS_REFUSED)

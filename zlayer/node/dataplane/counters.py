@@ -30,6 +30,7 @@ PROTOCOLS = {
     layout.PROTOCOL_GRPC: "grpc",
     layout.PROTOCOL_TCP: "tcp",
     layout.PROTOCOL_UDP: "udp",
+    layout.PROTOCOL_HTTP3: "h3",
 }
 _TIMEOUTS = f"failures{layout.REASON_BACKEND_TIMEOUT}"
 _TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1

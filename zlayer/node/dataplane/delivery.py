@@ -5,6 +5,7 @@ serves.
 import asyncio
 import logging
 import os
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -27,15 +28,20 @@ from zlayer.node.dataplane.filter import (
     for_first_release,
     without_backend_details,
     without_balancing_hints,
+    without_http3,
     without_switches,
 )
 from zlayer.node.dataplane.slots import assign_slots
-from zlayer.node.dataplane.snapshot import backends_by_key, encode, endpoints_by_key
+from zlayer.node.dataplane.snapshot import backends_by_key, encode, endpoints_by_key, quic_listeners
 from zlayer.node.dataplane.watcher import ReportEvent, Watcher
 
 log = logging.getLogger(__name__)
 
 APPLY_TIMEOUT_S = 15.0  # above the 10 s that the supervisor waits for a worker that is restarting
+_LACKS_HTTP3 = (
+    "this proxy was built without the libraries of HTTP/3, so visitors use TCP; "
+    "try: install a release archive, or compile zlayer with libngtcp2-dev 1.11 and libnghttp3-dev 1.8 or later"
+)
 
 
 class _Encoded(msgspec.Struct, frozen=True):
@@ -72,6 +78,8 @@ class Delivery:
         self._takes_switches = True  # the same for `without_switches`
         self._reads_unready = True  # the same for `Routing.is_ready`
         self._reads_congestion = True  # the same for `ProxyLimits.congestion_control`
+        self._serves_http3 = True
+        self.quic_ports: frozenset[tuple[str, int]] = frozenset()  # address and port of each bound QUIC listener
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
@@ -89,12 +97,19 @@ class Delivery:
         self._limits = limits
 
     def reset(
-        self, *, is_first: bool, takes_switches: bool = True, reads_unready: bool = True, reads_congestion: bool = True
+        self,
+        *,
+        is_first: bool,
+        takes_switches: bool = True,
+        reads_unready: bool = True,
+        reads_congestion: bool = True,
+        serves_http3: bool = True,
     ) -> None:
         """Forget what is served, because another supervisor runs. `is_first`: it is the first release's."""
         self._takes_switches = takes_switches
         self._reads_unready = reads_unready
         self._reads_congestion = reads_congestion
+        self._serves_http3 = serves_http3
         self._sent = None
         self._is_first = is_first
         self._takes_names = self._takes_details = self._takes_hints = not is_first
@@ -104,7 +119,8 @@ class Delivery:
         """Whether some listeners, or addresses of the DNS service, could not be bound yet."""
         applied = self.applied
         lacks_names = self._takes_names and applied is not None and applied.names_at != self._names.listen
-        return applied is not None and (bool(applied.failed) or lacks_names)
+        lacks_quic = self._serves_http3 and applied is not None and bool(applied.http3_problem)
+        return applied is not None and (bool(applied.failed) or lacks_names or lacks_quic)
 
     async def deliver_if_changed(self, counters: Counters) -> RoutingApplied:
         """Return once every data thread serves the desired routing. Sends no snapshot when nothing changed. Raises
@@ -148,8 +164,17 @@ class Delivery:
             if index < len(listeners)
         )
         known = self.applied.left_out if self.applied is not None else ()
-        names_at = self._names_at(reply, len(listeners))
-        self.applied = RoutingApplied(revision=routing.revision, failed=failed, left_out=left_out, names_at=names_at)
+        quic = quic_listeners(served, self._names if self._takes_names else Names()) if self._serves_http3 else []
+        errors = dict(reply.failed)
+        quic_errors = {(one.address, one.port): errors.get(at, 0) for at, one in enumerate(quic, len(listeners))}
+        self.quic_ports = frozenset(place for place, error in quic_errors.items() if not error)
+        self.applied = RoutingApplied(
+            revision=routing.revision,
+            failed=failed,
+            left_out=left_out,
+            names_at=self._names_at(reply, len(listeners) + len(quic)),
+            http3_problem=self._describe_http3(served, quic_errors),
+        )
         for endpoint in left_out:
             if endpoint not in known:
                 name = f"{endpoint.deployment}.{endpoint.service}: endpoint {endpoint.endpoint}"
@@ -157,6 +182,21 @@ class Delivery:
                     "endpoint-left-out", f"{name} is not served, because the proxy refuses it: {endpoint.why}", "error"
                 )
         return self.applied
+
+    def _describe_http3(self, served: Routing, errors: Mapping[tuple[str, int], int]) -> str:
+        """Return why HTTP/3 is not served somewhere; empty: it is. `errors`: errno or 0, by address and port."""
+        for listener in served.listeners:
+            if not listener.offers_http3:
+                continue
+            if not self._serves_http3:
+                return _LACKS_HTTP3
+            error = errors.get((listener.address, listener.port))
+            place = f"cannot listen on {listener.address} port {listener.port}/udp"
+            if error is None:
+                return f"{place}: the proxy has its maximum of listeners, so visitors use TCP"
+            if error:
+                return f"{place}: {os.strerror(error)}, so visitors use TCP; try: ss -lunp sport = :{listener.port}"
+        return ""
 
     @property
     def _desired(self) -> Routing:
@@ -267,6 +307,8 @@ class Delivery:
             routing = without_balancing_hints(routing)
         if not self._takes_switches:
             routing = without_switches(routing)
+        if not self._serves_http3:
+            routing = without_http3(routing)
         if not self._reads_unready:
             routing = msgspec.structs.replace(routing, is_ready=True)
         limits = self._limits

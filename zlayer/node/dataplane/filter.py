@@ -193,6 +193,17 @@ def without_switches(routing: Routing) -> Routing:
     return msgspec.structs.replace(routing, listeners=tuple(listeners))
 
 
+def without_http3(routing: Routing) -> Routing:
+    """Return the routing without HTTP/3, for a data plane that does not have it."""
+    if not any(listener.offers_http3 for listener in routing.listeners):
+        return routing
+    listeners = []
+    for listener in routing.listeners:
+        routes = tuple(msgspec.structs.replace(route, http3=False) for route in listener.routes)
+        listeners.append(msgspec.structs.replace(listener, routes=routes))
+    return msgspec.structs.replace(routing, listeners=tuple(listeners))
+
+
 def for_first_release(routing: Routing) -> Routing:
     """Return the routing in the form that the first release's data plane accepts: without sleeping replicas, without
     protocol settings per replica, and without monitors.

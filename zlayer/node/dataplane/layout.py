@@ -82,6 +82,7 @@ CONTROL_UPGRADE = 5
 CONTROL_UPGRADE_KEEPER = 6
 CONTROL_VERSION = 2
 CONTROL_WORKER_CONFINED = 2
+CONTROL_WORKER_HTTP3 = 64
 CONTROL_WORKER_READS_CONGESTION = 32
 CONTROL_WORKER_READS_UNREADY = 16
 CONTROL_WORKER_READY = 1
@@ -127,8 +128,10 @@ HASH_ON_HEADER = 1
 HASH_ON_IP = 0
 HIDDEN_VERSION = 1
 HOST_HSTS_SUBDOMAINS = 4
+HOST_HTTP3 = 8
 HOST_PASSTHROUGH = 2
 HOST_REDIRECT_HTTPS = 1
+HTTP3_VERSION = 1
 HTTP_RULES_SHIFT = 8
 HTTP_RULES_VERSION = 1
 IDLE_DEFAULT_MS = 75000
@@ -151,6 +154,7 @@ LISTENER_FREEBIND = 1
 LISTENER_HTTP = 0
 LISTENER_NO_BBR = 64
 LISTENER_PROXY_IN = 8
+LISTENER_QUIC = 5
 LISTENER_TCP = 1
 LISTENER_TLS = 2
 LISTENER_UDP = 2
@@ -173,6 +177,7 @@ PROTOCOL_GRPC = 4
 PROTOCOL_HTTP10 = 0
 PROTOCOL_HTTP11 = 1
 PROTOCOL_HTTP2 = 2
+PROTOCOL_HTTP3 = 7
 PROTOCOL_OTHER_STRIP = 8
 PROTOCOL_TCP = 5
 PROTOCOL_UDP = 6
@@ -676,7 +681,7 @@ NAMES_REPLICA_FIELDS = (
     "address6",
 )
 
-COUNTERS_HEADER = Struct("<QIIQ4I13QIIQQI20x")  # 192 bytes
+COUNTERS_HEADER = Struct("<QIIQ4I13QIIQQI16s4x")  # 192 bytes
 COUNTERS_HEADER_FIELDS = (
     "magic",
     "version",
@@ -704,6 +709,7 @@ COUNTERS_HEADER_FIELDS = (
     "lanes_offset",
     "blocks_used",
     "lane_stride",
+    "quic_key",
 )
 
 COUNTERS_LANE = Struct("<8Q")  # 64 bytes
@@ -819,7 +825,24 @@ COUNTERS_THREAD_FIELDS = (
     "buffer_bytes",
     "buffer_disk_bytes",
     "buffer_unwritten",
-    *(f"other{index}" for index in range(18)),
+    "h3_connections",
+    "h3_open",
+    "h3_streams",
+    "h3_retries",
+    "h3_refused",
+    "h3_floods",
+    "h3_stateless_resets",
+    "h3_memory_bytes",
+    "other0",
+    "other1",
+    "other2",
+    "other3",
+    "other4",
+    "other5",
+    "other6",
+    "other7",
+    "other8",
+    "other9",
     *(f"connect{index}" for index in range(216)),
 )
 

@@ -267,6 +267,10 @@ class DataPlane:
         """Return the listeners of the applied routing that could not be bound yet: address, port, reason."""
         return self._delivery.applied.failed if self._delivery.applied is not None else ()
 
+    def http3_problem(self) -> str:
+        """Return why endpoints with `http3` are served only over TCP; empty: none is."""
+        return self._delivery.applied.http3_problem if self._delivery.applied is not None else ""
+
     # -- counters --------------------------------------------------------------------------------------------------
 
     def open_requests(self) -> Mapping[AllocationId, int]:
@@ -360,6 +364,9 @@ class DataPlane:
             if not listener.internal and not listener.address.startswith(("127.", "::1")):
                 port = ("udp" if listener.kind == "udp" else "tcp", listener.port)
                 ports.setdefault(port, set()).update(f"{route.deployment}/{route.service}" for route in listener.routes)
+                if (listener.address, listener.port) in self._delivery.quic_ports:
+                    services = (f"{route.deployment}/{route.service}" for route in listener.routes if route.http3)
+                    ports.setdefault(("udp", listener.port), set()).update(services)
         return ports
 
     @property
@@ -426,6 +433,7 @@ class DataPlane:
             takes_switches=reply.takes_switches,
             reads_unready=reply.reads_unready,
             reads_congestion=reply.reads_congestion,
+            serves_http3=reply.serves_http3,
         )
         await asyncio.to_thread(self.watcher.attach, self._folder)
         if self._buffer_folder is not None:

@@ -29,7 +29,7 @@ _LB = {
 _MAX_U32 = 2**32 - 1
 _HOUR_S = 3600.0
 _CACHE_SIZE = 16384  # consecutive snapshots mostly contain the same names
-_HOST_FIELDS = ("tls", "redirects", "routes")  # what the hosts of a listener depend on
+_HOST_FIELDS = ("tls", "redirects", "routes", "proxy_in")  # what the hosts of a listener depend on
 _HASH_ON = {"ip": layout.HASH_ON_IP, "header": layout.HASH_ON_HEADER, "cookie": layout.HASH_ON_COOKIE}
 
 _ACCESS_LOG = {
@@ -68,6 +68,12 @@ def endpoints_by_key(routing: Routing) -> dict[int, tuple[str, str, str]]:
     }
 
 
+def quic_listeners(routing: Routing, names: Names = Names()) -> list[Listener]:
+    """Return the listeners that get a second one for HTTP/3, as far as the snapshot has room for them."""
+    room = layout.SNAPSHOT_MAX_LISTENERS - len(routing.listeners) - 2 * len(names.listen)
+    return [listener for listener in routing.listeners if listener.offers_http3][: max(0, room)]
+
+
 def encode(
     routing: Routing,
     backend_slots: Mapping[int, int],
@@ -79,9 +85,12 @@ def encode(
 ) -> bytes:
     """Return the snapshot. Both slot maps must hold every key of `backends_by_key` and `endpoints_by_key`.
 
-    `local_range`: the IPv4 range of this node's containers. Listeners of the DNS service follow those of the routing.
+    `local_range`: the IPv4 range of this node's containers. The routing's listeners come first, then
+    `quic_listeners`, then those of the DNS service.
     """
     writer = _Writer(routing, backend_slots, endpoint_slots, limits, certificates, local_range)
+    for listener in quic_listeners(routing, names):
+        writer.add_listener(listener, is_quic=True)
     if names.listen:
         writer.add_names(names)
     return writer.block()
@@ -123,7 +132,7 @@ class _Writer:
         self._hosts: dict[object, tuple[Listener, tuple[int, int, int, int]]] = {}
         self._endpoint_index = self._add_endpoints(_routes(routing), endpoint_slots)
         for listener in routing.listeners:
-            self._add_listener(listener)
+            self.add_listener(listener)
 
     def add_names(self, names: Names) -> None:
         """Add the DNS service: port 53 of each of its addresses, over UDP and TCP."""
@@ -247,7 +256,8 @@ class _Writer:
             limits.retry_percent,
         )
 
-    def _add_listener(self, listener: Listener) -> None:
+    def add_listener(self, listener: Listener, *, is_quic: bool = False) -> None:
+        """Add the listener with its hosts, or the one that serves these hosts over HTTP/3."""
         if listener.kind == "http":
             only_route, counts = layout.SNAPSHOT_NONE, self._hosts_of(listener)
         else:
@@ -257,7 +267,8 @@ class _Writer:
         flags = layout.LISTENER_FREEBIND if listener.internal else self._public_flags
         flags |= layout.LISTENER_TLS if listener.tls else 0
         flags |= layout.LISTENER_PROXY_IN if listener.proxy_in else 0
-        kind, certificate = _KINDS[listener.kind], layout.SNAPSHOT_NONE
+        kind = layout.LISTENER_QUIC if is_quic else _KINDS[listener.kind]
+        certificate = layout.SNAPSHOT_NONE
         if listener.tls:
             certificate = self._tls.listener_certificate(listener.certificate)
         prefixes = self._prefix_range(listener.trusted)
@@ -317,6 +328,8 @@ class _Writer:
         flags = layout.HOST_PASSTHROUGH if any(route.passthrough for route in routes) else 0
         tls = strictest_tls(route.tls for route in routes if route.tls is not None) if listener.tls else None
         flags |= layout.HOST_HSTS_SUBDOMAINS if tls is not None and tls.hsts_subdomains else 0
+        if any(route.http3 for route in routes) and listener.offers_http3:
+            flags |= layout.HOST_HTTP3
         return flags, *self._tls.host(host, tls)
 
     def _prefix_range(self, networks: tuple[str, ...]) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""Chromium as a client of the proxy: a page over TLS and HTTP/2 with a working WebSocket and EventSource."""
+"""Chromium as a client of the proxy: a page over HTTP/2 and HTTP/3 with a working WebSocket and EventSource."""
 
 import asyncio
 import base64
@@ -15,7 +15,8 @@ from aiohttp import WSMsgType, web
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from rig.namespaces import need
-from rig.node.dataplane.proxy import Plane, backend, route
+from rig.node.dataplane.h3_client import serve_h3, with_http3
+from rig.node.dataplane.proxy import Message, Plane, backend, http_backend, ok, route, running_plane, until
 from rig.node.dataplane.tls import Authority, serve_tls
 from rig.waiting import PROXY_DEADLINE_S
 
@@ -146,14 +147,16 @@ def public_key_digest(chain_pem: bytes) -> str:
 
 
 @contextlib.asynccontextmanager
-async def chromium(folder: Path, url: str, trusted: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def chromium(
+    folder: Path, url: str, trusted: str, quic: str = "--disable-quic"
+) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run Chromium headless with an empty profile and without requests of its own."""
     argv = [
         need("chromium", "chromium"),
         "--headless",
         "--no-sandbox",
         "--disable-gpu",
-        "--disable-quic",
+        quic,
         "--no-first-run",
     ]
     argv += [
@@ -204,3 +207,66 @@ async def test_page_websocket_and_events_arrive_over_http_2(plane: Plane, tmp_pa
         assert site.upgrades == ["https"]
     protocols = plane.endpoint().protocols
     assert protocols["h2"] > 0, protocols
+
+
+async def test_page_and_events_arrive_over_http_3_and_the_websocket_over_tcp(plane: Plane, tmp_path: Path) -> None:
+    async with running_site() as (site, port):
+        trusted = public_key_digest(serve_h3(plane, with_http3(route(backend(port)))).chain_pem)
+        forced = f"--origin-to-force-quic-on=www.test:{plane.port}"
+        async with chromium(tmp_path, f"https://www.test:{plane.port}/", trusted, forced):
+            result = await asyncio.wait_for(site.result, 120)
+    assert (result.failed, result.protocol) == ([], "h3")
+    assert result.events == [f"event {number}" for number in range(EVENTS)]
+    assert (result.socket, result.large) == (MESSAGES, 3_000_000)
+    assert "websocket" in plane.endpoint().protocols
+
+
+# Each round uploads and downloads beside three short requests, and reports the failures so far.
+BUSY_PAGE = """<!doctype html><link rel=icon href=data:,><script>
+let failures = [];
+async function ask(path, options, status, bytes) {
+  try {
+    const response = await fetch(path, options);
+    const size = (await response.blob()).size;
+    if (response.status != status || (bytes && size != bytes)) failures.push(`${path}: ${response.status}, ${size}`);
+  } catch (error) { failures.push(`${path}: ${error}`); }
+}
+(async () => { for (;;) {
+  await Promise.all([
+    ask("/echo", {method: "POST", body: new Uint8Array(100000)}, 200, 100000),
+    ask("/echo", {method: "POST", body: new Uint8Array(2000000)}, 413, 0),
+    ...[1, 2, 3].map((n) => ask("/echo", {method: "POST", body: "x".repeat(n)}, 200, n)),
+  ]);
+  await ask("/round", {method: "POST", body: failures.join("; ")}, 200, 0);
+} })();
+</script>"""
+
+
+async def test_chromium_finds_http_3_and_loses_no_request_in_20_upgrades(tmp_path: Path) -> None:
+    rounds: list[bytes] = []
+
+    async def answer(request: Message, writer: asyncio.StreamWriter) -> None:
+        if request.target == "/round":
+            rounds.append(request.body)
+        writer.write(ok(BUSY_PAGE.encode(), "Content-Type: text/html") if request.target == "/" else ok(request.body))
+
+    async def await_requests_over_h3(plane: Plane) -> None:
+        before, rounds_before = plane.endpoint().protocols.get("h3", 0), len(rounds)
+        await until(
+            lambda: plane.endpoint().protocols.get("h3", 0) > before and len(rounds) > rounds_before, deadline_s=60
+        )
+
+    async with http_backend(answer) as up:
+        with running_plane(threads=2) as plane:
+            served = with_http3(route(backend(up.port), max_body_bytes=1_000_000))
+            trusted = public_key_digest(serve_h3(plane, served).chain_pem)
+            # With another port, the option only permits the test's certificate for QUIC: Alt-Svc must do the rest.
+            async with chromium(
+                tmp_path, f"https://www.test:{plane.port}/", trusted, "--origin-to-force-quic-on=www.test:1"
+            ):
+                await await_requests_over_h3(plane)
+                for number in range(20):
+                    # The grace of a node. With a short one, GOAWAY meets busy requests, and Chromium fails some itself.
+                    await asyncio.to_thread(plane.upgrade, threads=1 + number % 3, grace_s=3600)
+                    await await_requests_over_h3(plane)
+            assert rounds[-1] == b""
