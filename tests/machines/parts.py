@@ -31,6 +31,15 @@ def check_kernel_wireguard(servers: ServerPair) -> None:
         server.run(f"cat >contract.py <<'END'\n{contract}END\n{PYTHON} contract.py && rm contract.py")
 
 
+def load_bbr(servers: ServerPair) -> None:
+    server = servers.with_shop()
+    with step("the public port has loaded the module of BBR, and the machine's default stays"):
+        assert "bbr" in server.run("ss -Hltin 'sport = :80'").split()
+        assert server.run("grep -c '^tcp_bbr ' /proc/modules").strip() == "1"
+        assert server.run("cat /proc/sys/net/ipv4/tcp_congestion_control").strip() == "cubic"
+        server.get()
+
+
 def use_and_uninstall(servers: ServerPair) -> None:
     server = servers.without_node()
     with step("doctor is content"):
@@ -142,6 +151,7 @@ PARTS: dict[str, Callable[[ServerPair], None]] = {
     "uninstall": use_and_uninstall,
     "upgrade": upgrade,
     "power": lose_power,
+    "bbr": load_bbr,
     "ufw": run_with_ufw,
     "docker": run_with_docker,
     "mtu": use_small_mtu,
