@@ -127,7 +127,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
     # The peers are models. With `limit-all`, the ratio is the share of the requests that were answered
     "scaling": {
         "waves-seconds": {"limit-10s": Goal(1.0, 10 / 7)},
-        "waves-above-capacity": {"knative-model": Goal(1.0)},
+        "waves-above-capacity": {"knative-100-model": Goal(1.0)},
         "waves-replica-seconds": {"hpa-model": Goal(1.0)},
         "database-answered": {"limit-all": Goal(0.9)},
         "burst-answered": {"limit-all": Goal(0.9)},

@@ -25,7 +25,7 @@ _Round = Mapping[str, Outcome]  # by contestant
 
 
 def _make_models(load: Load, seed: int) -> Mapping[str, Scaler]:
-    models: dict[str, Scaler] = {"knative-model": Knative(load, seed)}
+    models: dict[str, Scaler] = {"knative-model": Knative(load, seed), "knative-100-model": Knative(load, seed, 1.0)}
     if load.scale.min > 0:
         models["hpa-model"] = Hpa(load, seed)
     return models | {"floor": Floor(load), "zlayer-model": Zlayer(load, seed)}

@@ -1,6 +1,6 @@
 """Models of other autoscalers with their documented defaults, and the floor. These programs are not run. Pure.
 
-The models get zlayer's target as the load that a replica should have, and measure without any delay.
+The models get zlayer's target as their own, and measure without any delay.
 """
 
 import math
@@ -37,9 +37,13 @@ class _Meter:
 class Knative:
     """Knative's KPA (knative.dev/docs/serving/autoscaling/kpa-specific). It decides every 2 s by the mean of 60 s, and
     at most halves the replicas. If the mean of 6 s needs twice the ready replicas, it panics: for the next 60 s, that
-    mean counts too, and no replica is removed. A request to a service without replicas causes a decision at once."""
+    mean counts too, and no replica is removed. A request to a service without replicas causes a decision at once.
 
-    def __init__(self, load: Load, seed: int) -> None:
+    It aims at `utilization` of the target, by default at 70 % (container-concurrency-target-percentage; the same for
+    requests per second)."""
+
+    def __init__(self, load: Load, seed: int, utilization: float = 0.7) -> None:
+        self._utilization = utilization
         self._scale = load.scale
         self._meter = _Meter(load)
         self._due_at = random.Random(seed).uniform(0, 2)
@@ -52,7 +56,8 @@ class Knative:
             return count
         self._due_at = now + 2
         ready = max(1, len(service.serving))
-        stable, panic = math.ceil(self._meter.mean(60)), math.ceil(self._meter.mean(6))
+        stable = math.ceil(self._meter.mean(60) / self._utilization)
+        panic = math.ceil(self._meter.mean(6) / self._utilization)
         if panic >= 2 * ready:
             self._panic_at = now
         wanted = max(stable, panic, count) if now <= self._panic_at + 60 else max(stable, len(service.serving) // 2)
