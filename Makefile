@@ -160,14 +160,16 @@ fmt: setup-test ## format Python and C in place
 bench: bench-proxy bench-visitors bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-scaling bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
 bench-proxy: need-privileges
-	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
+	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy curl
 	$(BENCH) proxy $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-connections $(BENCH_ARGS))
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-floods $(BENCH_ARGS))
+	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-http3 $(BENCH_ARGS))
 .PHONY: bench-visitors
 bench-visitors: need-privileges
 	$(if $(findstring rush-,$(BENCH_ARGS)),,$(BENCH) visitors $(BENCH_ARGS))
 	$(if $(findstring --case,$(subst --case rush-,,$(BENCH_ARGS))),,$(BENCH) visitors-rush $(BENCH_ARGS))
+	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks visitors-pages $(BENCH_ARGS))
 bench-images: need-privileges
 	$(BENCH) images $(BENCH_ARGS)
 bench-runtime: need-privileges

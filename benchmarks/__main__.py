@@ -30,7 +30,7 @@ from benchmarks.table import table_of
 
 FULL_ROUNDS = 9  # quartiles of fewer rounds mean little
 QUICK_ROUNDS = 3
-DATA_PLANE_ONLY = ("proxy", "proxy-connections", "proxy-floods", "dns")
+DATA_PLANE_ONLY = ("proxy", "proxy-connections", "proxy-floods", "proxy-http3", "dns")
 CHARTS = {
     "proxy-connections": curve_of,
     "scheduler-nodes": curve_of,

@@ -113,12 +113,18 @@ def listens(port: int, host: str = "127.0.0.1") -> bool:
     return True
 
 
+_given_ports: set[int] = set()
+
+
 def free_port() -> int:
-    """Return an unused loopback port."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    """Return an unused loopback port, and never the same one twice: a caller may not have bound the last one yet."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port: int = probe.getsockname()[1]
+        if port not in _given_ports:
+            _given_ports.add(port)
+            return port
 
 
 def raise_descriptors(connections: int) -> None:

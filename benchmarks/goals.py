@@ -27,7 +27,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "p99-half-load": {"nginx": Goal(1 / 1.2, 1.0)},  # at most 1.2 times nginx's
         "idle-plain": {"limit-400b": Goal(1.0, 2.0)},  # stretch: 200 B
         "tls13-128": {"haproxy": Goal(1.35, 1.6), "nginx": Goal(1.35, 1.6)},
-        "tls13-handshake": {"haproxy": Goal(0.85), "nginx": Goal(0.85)},  # all three use libssl for handshakes
+        "tls13-handshake": {"haproxy": Goal(0.85), "nginx": Goal(0.85)},  # all three use the same libssl
         "h2-tls-128": {"nginx": Goal(1.2), "haproxy": Goal(1.0, 1.2)},
         "idle-tls": {"nginx": Goal(1.0)},
         "rules-none": {"nginx": Goal(1.0)},
@@ -49,6 +49,13 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "site-h2-tls-16k": {"nginx-1.26": Goal(1.6, 2.2)},
         "h1-post": {"nginx": Goal(1.0), "haproxy": Goal(1.0)},
     },
+    "proxy-http3": {
+        "h3-128": {"nginx-1.26": Goal(1.15), "haproxy-3.0": Goal(1.0), "caddy": Goal(5.0)},
+        "h3-16k": {"nginx-1.26": Goal(0.8), "haproxy-3.0": Goal(1.8), "caddy": Goal(3.0)},
+        "h3-1m": {"nginx-1.26": Goal(0.6, 1.0), "haproxy-3.0": Goal(2.4), "caddy": Goal(1.15)},
+        "h3-handshake": {"nginx-1.26": Goal(1.1), "haproxy-3.0": Goal(1.5), "caddy": Goal(1.5)},
+        "h3-idle": {"nginx-1.26": Goal(1.8), "caddy": Goal(1.2)},
+    },
     "proxy-floods": {
         f"flood-{kind}": dict.fromkeys(("nginx", "haproxy"), Goal(0.0, 1.0)) for kind in ("rapid-reset", "handshakes")
     },
@@ -65,6 +72,15 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "page-beside-downloads": {"nginx": Goal(0.95)},
         "slow-upload": {"limit-60s": Goal(1.0)},  # the link needs 42 s, and a failure counts as 70 s
         "fast-download": {"nginx": Goal(0.97, 1.0)},
+    },
+    "visitors-pages": {
+        "page-loss-0": {"zlayer-cubic": Goal(0.95)},
+        "page-loss-1": {"zlayer-cubic": Goal(1.5)},
+        "page-loss-2": {"zlayer-cubic": Goal(3.0)},
+        "page-loss-bursts": {"zlayer-cubic": Goal(0.0, 0.9)},
+        "page-shared-link": {"zlayer-cubic": Goal(0.0, 0.9)},
+        "page-h3-html": {"zlayer-h2": Goal(1.2), "caddy-h3": Goal(0.0, 1.0)},
+        "page-h3-scripts": {"zlayer-h2": Goal(1.1)},
     },
     "visitors-rush": {
         "rush-2x": {"limit-capacity": Goal(0.9, 0.95)},

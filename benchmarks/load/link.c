@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
- * link NAME NEAR_PID FAR_PID MBIT RTT_MS QUEUE_MS: a slow link between the network namespaces of two processes, for
- * kernels without netem. Creates the TUN device NAME in both, and prints "ready". Each direction has the given rate,
- * half of the round trip as its delay, and a queue that drops packets once it is QUEUE_MS long. */
+ * link NAME NEAR_PID FAR_PID MBIT RTT_MS QUEUE_MS LOSS_PERCENT BURST: a slow link between the network namespaces of two
+ * processes, for kernels without netem. Creates the TUN device NAME in both, and prints "ready". Each direction has the given rate,
+ * half of the round trip as its delay, and a queue that drops packets once it is QUEUE_MS long. It also loses
+ * LOSS_PERCENT of the packets, in runs of BURST on average (Gilbert's model); the random numbers are always the same. */
 #include <linux/if_tun.h>
 #include <net/if.h>
 #include <poll.h>
 #include <sched.h>
+#include <stdbool.h>
 #include <sys/ioctl.h>
 
 #include "net.h"
@@ -24,12 +26,14 @@ struct direction {
     int from_fd, to_fd;
     uint64_t busy_until_ns; /* when the last queued packet has left the queue */
     size_t first, count;
+    bool is_losing; /* the last packet was lost */
     struct packet ring[PACKETS];
 };
 
 struct shape {
     double byte_ns;
     uint64_t delay_ns, queue_ns;
+    double loss, burst;
 };
 
 static int open_device(const char *name, const char *pid) {
@@ -47,6 +51,12 @@ static int open_device(const char *name, const char *pid) {
     return fd;
 }
 
+static bool loses_packet(struct direction *d, const struct shape *shape) {
+    double begins = shape->loss / (1 - shape->loss) / shape->burst;
+    double chance = shape->burst <= 1 ? shape->loss : d->is_losing ? 1 - 1 / shape->burst : begins;
+    return d->is_losing = drand48() < chance;
+}
+
 static void take_packets(struct direction *d, const struct shape *shape) {
     for (;;) { /* one slot always stays free, to read a packet that is dropped */
         struct packet *p = &d->ring[(d->first + d->count) % PACKETS];
@@ -56,7 +66,7 @@ static void take_packets(struct direction *d, const struct shape *shape) {
         if (len == -1)
             die("read");
         uint64_t now = now_ns(), start_ns = d->busy_until_ns > now ? d->busy_until_ns : now;
-        if (start_ns - now > shape->queue_ns || d->count == PACKETS - 1)
+        if (start_ns - now > shape->queue_ns || d->count == PACKETS - 1 || loses_packet(d, shape))
             continue;
         d->busy_until_ns = start_ns + (uint64_t)((double)len * shape->byte_ns);
         p->due_ns = d->busy_until_ns + shape->delay_ns;
@@ -80,11 +90,13 @@ static uint64_t deliver_packets(struct direction *d) {
 
 int main(int argc, char **argv) {
     static struct direction down, up;
-    if (argc != 7) {
-        fprintf(stderr, "usage: link NAME NEAR_PID FAR_PID MBIT RTT_MS QUEUE_MS\n");
+    if (argc != 9) {
+        fprintf(stderr, "usage: link NAME NEAR_PID FAR_PID MBIT RTT_MS QUEUE_MS LOSS_PERCENT BURST\n");
         return 2;
     }
-    const struct shape shape = {8000 / atof(argv[4]), (uint64_t)(atof(argv[5]) * 5e5), (uint64_t)(atof(argv[6]) * 1e6)};
+    const struct shape shape = {8000 / atof(argv[4]), (uint64_t)(atof(argv[5]) * 5e5), (uint64_t)(atof(argv[6]) * 1e6),
+                                atof(argv[7]) / 100, atof(argv[8])};
+    srand48(1);
     down.from_fd = up.to_fd = open_device(argv[1], argv[2]);
     up.from_fd = down.to_fd = open_device(argv[1], argv[3]);
     puts("ready");

@@ -23,7 +23,7 @@ class Handshakes:
     @contextlib.contextmanager
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
         """Run all proxies, each after a short warm-up."""
-        with running_origin(plan.folder) as port, running_proxies(plan, port, "tls") as proxies:
+        with running_origin(plan.folder) as port, running_proxies(plan, port, "tls", with_debian13=True) as proxies:
             measured = [Measured(proxy, 1.0 if plan.is_quick else 2.0) for proxy in proxies]
             for one in measured:
                 one.measure()

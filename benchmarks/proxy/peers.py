@@ -35,6 +35,7 @@ from zlayer.node.dataplane.supervisor import binary_path
 Kind = Literal[
     "small", "16k", "1m", "tunnel", "idle", "tls", "h2", "headers", "auth", "ask", "session", "gzip",
     "hit", "hit-16k", "hit-1m", "hit-h2", "miss", "site", "site-h2", "rapid-reset", "handshakes",
+    "h3", "h3-16k", "h3-1m",
 ]  # fmt: skip  # the kind of traffic, for which buffers are tuned
 # With "tls" and "h2", all proxies use the same certificate and only offer TLS 1.3 with X25519 and AES-128-GCM, so that
 # all do the same work whatever the client prefers (benchmarks/README.md).
@@ -43,6 +44,7 @@ ASKING = ("ask", "session")  # kinds for which nginx asks an auth service. hapro
 HITS: tuple[Kind, ...] = ("hit", "hit-16k", "hit-1m", "hit-h2")  # kinds that the proxies answer from their caches
 SITES: tuple[Kind, ...] = ("site", "site-h2")  # zlayer has zlayer-files as its backend; nginx reads the files itself
 FLOODS: tuple[Kind, ...] = ("rapid-reset", "handshakes")  # the proxies have a second port, with HTTP/2 or TLS
+HTTP3: tuple[Kind, ...] = ("h3", "h3-16k", "h3-1m")  # only the peers that have it take part
 SESSION_KEY, POLICY = bytes(32), "0" * 32
 LOGIN = "bench:bench"
 LOGIN_FIELD = f"Authorization: Basic {base64.b64encode(LOGIN.encode()).decode()}"
@@ -82,11 +84,11 @@ class Peer(msgspec.Struct, frozen=True):
 
 
 @contextlib.contextmanager
-def running_proxies(plan: Plan, origin_port: int, kind: Kind) -> Iterator[list[Proxy]]:
+def running_proxies(plan: Plan, origin_port: int, kind: Kind, *, with_debian13: bool = False) -> Iterator[list[Proxy]]:
     """Run all contestants in front of the same backend, each in its own folder."""
     with contextlib.ExitStack() as stack:
         found = []
-        for name, start in starts(plan, kind):
+        for name, start in starts(plan, kind, with_debian13=with_debian13):
             if (name == "caddy" and kind in (*RULES, *HITS, *FLOODS)) or (
                 name.startswith("haproxy") and kind in ASKING
             ):
@@ -98,8 +100,13 @@ def running_proxies(plan: Plan, origin_port: int, kind: Kind) -> Iterator[list[P
         yield found
 
 
-def starts(plan: Plan, kind: Kind) -> tuple[tuple[str, Start], ...]:
-    """Return the names and start functions of zlayer and of the proxies that it is compared with."""
+def starts(plan: Plan, kind: Kind, *, with_debian13: bool = False) -> tuple[tuple[str, Start], ...]:
+    """Return the names and start functions of zlayer and of the proxies that it is compared with.
+
+    `with_debian13`: zlayer runs a second time, with the OpenSSL of nginx 1.26 and haproxy 3.0. With HTTP/3, whose peers
+    are these two, it runs only so.
+    """
+    newer = partial(zlayer, is_on_debian13=True)
     if plan.earlier:
         return ("zlayer", zlayer), ("earlier", partial(zlayer, name="earlier", binary=Path(plan.earlier)))
     if kind == "miss":
@@ -107,11 +114,16 @@ def starts(plan: Plan, kind: Kind) -> tuple[tuple[str, Start], ...]:
     peers = (*PEERS, VARNISH) if kind in HITS and _scheme(kind) == "http" else PEERS
     if kind in SITES:
         peers = tuple(peer for peer in PEERS if peer.begin is nginx)
-    return ("zlayer", zlayer), *((peer.name, peer.start) for peer in peers)
+    if kind in HTTP3:
+        return ("zlayer", newer), *((peer.name, peer.start) for peer in PEERS if peer.name not in ("nginx", "haproxy"))
+    own: list[tuple[str, Start]] = [("zlayer", zlayer)]
+    if with_debian13:
+        own.append(("zlayer-openssl-3.5", partial(newer, name="zlayer-openssl-3.5")))
+    return *own, *((peer.name, peer.start) for peer in peers)
 
 
 def _scheme(kind: Kind) -> Literal["http", "https"]:
-    return "https" if kind in ("tls", "h2", "hit-h2", "site-h2") else "http"
+    return "https" if kind in ("tls", "h2", "hit-h2", "site-h2", *HTTP3) else "http"
 
 
 def _has_tls(kind: Kind) -> bool:
@@ -138,12 +150,20 @@ def version_of(program: str, package: str, option: str) -> str:
 
 @contextlib.contextmanager
 def zlayer(
-    folder: Path, origin_port: int, kind: Kind, name: str = "zlayer", binary: Path | None = None
+    folder: Path,
+    origin_port: int,
+    kind: Kind,
+    name: str = "zlayer",
+    binary: Path | None = None,
+    *,
+    is_on_debian13: bool = False,
 ) -> Iterator[Proxy]:
     """Run supervisor and worker with one thread, from a copy of the program, so that a rebuild does not affect the
     run."""
     program = folder / "zlayer-dataplane"
     shutil.copy2(binary or binary_path(), program)
+    if is_on_debian13:
+        _link_to_debian13(program)
     for one in (folder, folder.parent):
         one.chmod(0o755)  # the worker runs as an unprivileged user
     port, flooded_port = free_port(), free_port()
@@ -171,6 +191,17 @@ def zlayer(
             # the process may have exited already; `child` ignores that for peers, too
             with contextlib.suppress(ZlayerError):
                 control.shutdown(run, grace_s=0.0, timeout_s=CALL_S)
+
+
+def _link_to_debian13(program: Path) -> None:
+    """Let the program use Debian 13's loader, C library and OpenSSL. build/debian13/run would not do: the supervisor
+    starts its worker from /proc/self/exe, which would be the loader."""
+    root = (DEBIAN13.parent / "root").resolve()
+    loader = next(root.glob("usr/lib/*/ld-linux-*.so.*"), None)
+    if loader is None:
+        raise MeasureError("Debian 13's libraries are not there: packaging/debian13.sh nginx haproxy curl")
+    argv = [tool("patchelf", "patchelf"), "--set-interpreter", str(loader), "--force-rpath"]
+    output_of([*argv, "--set-rpath", f"{loader.parent}:/usr/lib/{loader.parent.name}", str(program)], timeout_s=CALL_S)
 
 
 ZLAYER_RULES: dict[Kind, HttpRules] = {
@@ -210,6 +241,7 @@ def _snapshot(port: int, flooded_port: int, origin_port: int, kind: Kind) -> byt
         max_body_bytes=None,
         backends=(backend,),
         rules=ZLAYER_RULES.get(kind, NO_RULES),
+        http3=kind in HTTP3,
     )
     if route.rules.cache is not None:
         route = msgspec.structs.replace(route, cache=CacheState(workloads=("v1",), sources={backend.allocation: "v1"}))
@@ -241,6 +273,7 @@ NGINX_BUFFERS: dict[Kind, str] = {  # the best of several tested settings: bench
     "site-h2": "output_buffers 2 256k;",
     "tunnel": "proxy_buffer_size 256k; proxy_buffers 8 256k; proxy_busy_buffers_size 256k;",
 }
+NGINX_BUFFERS |= {"h3-16k": NGINX_BUFFERS["16k"], "h3-1m": NGINX_BUFFERS["1m"]}
 NGINX_RULES: dict[Kind, str] = {
     "headers": "add_header X-Frame-Options DENY; add_header X-Team shop; add_header Referrer-Policy origin;\n"
     "proxy_hide_header Server; proxy_hide_header X-Runtime;",
@@ -269,6 +302,8 @@ def nginx(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[Pr
             "ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; ssl_conf_command NumTickets 1;\n"
             f"ssl_buffer_size {'16k' if kind in (*HITS, *SITES) else '4k'};\n"
         )
+    if kind in HTTP3:
+        settings += f"listen 127.0.0.1:{port} quic rcvbuf=4m sndbuf=4m; quic_gso on; http3_stream_buffer_size 1m;\n"
     if kind in FLOODS:
         ssl, settings = "", f"listen 127.0.0.1:{flooded_port}{ssl or ' http2'} backlog=4096;\n{settings}"
     cache = f"proxy_cache_path {folder}/c keys_zone=hits:1m inactive=1d;\n" if kind in HITS else ""
@@ -308,6 +343,7 @@ HAPROXY_BUFFERS: dict[Kind, str] = {
     "hit-1m": "  tune.bufsize 65536\n",
     "tunnel": "  tune.bufsize 65536\n",
 }
+HAPROXY_BUFFERS |= {"h3-16k": HAPROXY_BUFFERS["16k"], "h3-1m": HAPROXY_BUFFERS["1m"]}
 HAPROXY_SPLICE: dict[Kind, str] = {"1m": "  option splice-response\n"}  # made no difference for tunnels
 HAPROXY_RULES: dict[Kind, str] = {
     "headers": "  http-response set-header X-Frame-Options DENY\n  http-response set-header X-Team shop\n"
@@ -330,13 +366,17 @@ def haproxy(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[
         both = certificate.written(folder)[2]
         ssl = f" ssl crt {both} ssl-min-ver TLSv1.3 curves X25519 ciphersuites TLS_AES_128_GCM_SHA256"
         ssl += " alpn h2" if kind.endswith("h2") else ""
+    quic = ""
+    if kind in HTTP3:
+        ssl += f"\n  bind quic4@127.0.0.1:{port}{ssl} alpn h3"
+        quic = "  limited-quic\n"  # Debian builds it with OpenSSL, for which it has a layer of its own
     if kind in FLOODS:
         ssl = f"\n  bind 127.0.0.1:{flooded_port} backlog 4096{ssl or ' proto h2'}"
     (folder / "haproxy.cfg").write_text(
         f"global\n  nbthread 1\n  maxconn {CONNECTIONS // 2 - 500}\n"  # two descriptors each, of 20,000
         # otherwise haproxy keeps no idle server connections with 1,500 clients or more
         "  tune.pool-low-fd-ratio 90\n  tune.pool-high-fd-ratio 95\n"
-        f"{HAPROXY_BUFFERS.get(kind, '')}"
+        f"{HAPROXY_BUFFERS.get(kind, '')}{quic}"
         "defaults\n  mode http\n  timeout client 300s\n  timeout server 300s\n  timeout connect 5s\n"
         "  timeout http-keep-alive 300s\n  timeout tunnel 1h\n"
         f"  http-reuse always\n  option forwardfor\n{HAPROXY_SPLICE.get(kind, '')}"

@@ -20,7 +20,28 @@ setTimeout(async () => {
   console.log("answered", body.size, performance.now() - begun);
 }, 2000);
 </script>"""
-FILES = {"page": ("text/html", PAGE), "picture": ("image/bmp", PICTURE)}
+# A page of 820 KB: 20 KB of HTML, five scripts of 40 KB, twelve images of 50 KB. It logs when each of the three ended.
+SHOP = b"".join(
+    (
+        b"<!doctype html><link rel=icon href=data:,>",
+        *(b"<script defer src=/script?%d></script>" % number for number in range(5)),
+        *(b"<img src=/thumbnail?%d>" % number for number in range(12)),
+        b"""<script>onload = () => {
+const [page] = performance.getEntriesByType("navigation"), parts = performance.getEntriesByType("resource");
+const whole = parts.filter((part) => part.decodedBodySize >= 40000);
+const end = (some) => Math.max(...some.map((part) => part.responseEnd));
+const scripts = whole.filter((part) => part.initiatorType == "script");
+console.log("loaded", page.nextHopProtocol, whole.length, page.responseEnd, end(scripts), end(whole));
+}</script>""",
+    )
+).ljust(20_000)
+FILES = {
+    "page": ("text/html", PAGE),
+    "picture": ("image/bmp", PICTURE),
+    "shop": ("text/html", SHOP),
+    "script": ("text/javascript", b"//".ljust(40_000)),
+    "thumbnail": ("image/bmp", struct.pack("<2sI4xIIiiHH24x", b"BM", 50_054, 54, 40, 100, 166, 1, 24) + NOISE[:50_000]),
+}
 
 
 def application(environ: dict[str, Any], respond: Callable[[str, list[tuple[str, str]]], object]) -> Iterable[bytes]:

@@ -15,6 +15,13 @@ RTT_MS = 80
 QUEUE_MS = 80
 
 
+class Loss(msgspec.Struct, frozen=True):
+    """The packets that a link loses in each direction."""
+
+    percent: float = 0.0
+    burst: float = 1.0  # the mean number of lost packets in a row; 1: each packet is lost independently
+
+
 class Visitor(msgspec.Struct, frozen=True):
     """The far end of a link. `address`: that of the site on this link."""
 
@@ -35,33 +42,44 @@ def finish_curl(process: "subprocess.Popen[str]") -> float | None:
 
 
 @contextlib.contextmanager
-def linked_visitor(site: Site, mbit: float, congestion: str = "cubic", number: int = 0) -> Iterator[Visitor]:
+def linked_visitor(
+    site: Site, mbit: float, congestion: str = "cubic", number: int = 0, loss: Loss = Loss()
+) -> Iterator[Visitor]:
     """Connect a visitor to the site. `number` distinguishes the links of one site. Raises MeasureError."""
     with (
         contextlib.closing(Namespaces()) as space,
-        slow_link(site.space, space, site.folder, mbit, congestion=congestion, number=number) as address,
+        slow_link(site.space, space, site.folder, mbit, congestion=congestion, number=number, loss=loss) as address,
     ):
         yield Visitor(space, address)
 
 
 @contextlib.contextmanager
 def slow_link(
-    server: Namespaces, client: Namespaces, folder: Path, mbit: float, *, congestion: str = "cubic", number: int = 0
+    server: Namespaces,
+    client: Namespaces,
+    folder: Path,
+    mbit: float,
+    *,
+    congestion: str = "cubic",
+    number: int = 0,
+    loss: Loss = Loss(),
 ) -> Iterator[str]:
     """Connect two namespaces, and yield the server's address. `folder` gets the log. Raises MeasureError.
 
-    The routes of both ends name the congestion control, so the machine's own choice does not matter.
+    The routes of both ends name the congestion control, so the machine's own choice does not matter. With an empty
+    `congestion`, the server's sockets decide.
     """
     name, near, far = f"link{number}", f"203.0.113.{2 * number + 1}", f"203.0.113.{2 * number + 2}"
     log = folder / f"{name}.log"
     log.write_text("")
-    words = (name, server.pid, client.pid, mbit, RTT_MS, QUEUE_MS)
+    words = (name, server.pid, client.pid, mbit, RTT_MS, QUEUE_MS, loss.percent, loss.burst)
     with child(["nice", "-n", "-15", load_tool("link"), *map(str, words)], log):
         wait_until(lambda: "ready" in log.read_text(), "the link", log)
         for end, own, other, algorithm in ((server, near, far, congestion), (client, far, near, "cubic")):
+            option = f"congctl {algorithm}" if algorithm else ""
             script = (
                 f"ip addr add {own}/32 dev {name} && ip link set {name} up txqueuelen 5000 && "
-                f"ip route add {other} dev {name} congctl {algorithm} && "
+                f"ip route add {other} dev {name} {option} && "
                 "sysctl -qw net.ipv4.tcp_no_metrics_save=1"  # a connection must learn nothing from the last round
             )
             output_of(end.enter(["sh", "-c", script]), timeout_s=10)

@@ -34,6 +34,7 @@ class App(msgspec.Struct, frozen=True):
     option: str
     replicas: int = 1
     has_tls: bool = True
+    has_http3: bool = False  # on zlayer; Caddy has it by default
 
 
 THREADS = App("--threads=20")
@@ -85,6 +86,7 @@ def _gunicorn(folder: str, port: int, app: App) -> list[str]:
 def _zlayer(folder: Path, app: App) -> Iterator[Namespaces]:
     """The containers get the machine's /usr, so that they run the same gunicorn as the peers."""
     protocol = "https" if app.has_tls else "http"
+    endpoint = {"name": "web", "protocol": protocol, "host": HOST, "port": 8080, "expose": "public"}
     web = {
         "image": {"name": "127.0.0.1:3675/zlayer/echo:v1"},
         "command": {"entrypoint": _gunicorn("/site", 8080, app)},
@@ -93,14 +95,18 @@ def _zlayer(folder: Path, app: App) -> Iterator[Namespaces]:
             {"host": str(folder), "target": "/site", "read_only": True},
         ],
         "scale": {"mode": "fixed", "replicas": app.replicas},
-        "endpoints": [{"name": "web", "protocol": protocol, "host": HOST, "port": 8080, "expose": "public"}],
+        "endpoints": [endpoint],
         "health": {"check": {"type": "http", "url": "http://web:8080/"}},
         "update": {"min_healthy_time": "0s"},
     }
+    if app.has_http3:
+        web["endpoints"] = [{**endpoint, "http3": True}]
     try:
         with Instance() as node:
             node.extra = ["--allow-host-path", "/usr", "--allow-host-path", str(folder)]
             node.start()
+            # As on a distribution, the default is not BBR. The kernel may not allow cubic as that of a namespace.
+            output_of(node.space.enter(["sysctl", "-qw", "net.ipv4.tcp_congestion_control=reno"]), timeout_s=10)
             node.deploy(deployment("bench", web=web))
             yield node.space
     except AssertionError as exc:
