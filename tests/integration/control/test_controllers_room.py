@@ -206,3 +206,17 @@ async def test_a_deploy_that_fits_beside_min_succeeds_and_min_replicas_serve(tmp
             assert cluster.deployments.get("shop").revision == 2
             assert cluster.node.least_routed >= least
             assert scale_of(cluster).wanted >= min(room, nodes * (NODE_GIB // new_gib)) - nodes - 1
+
+
+async def test_a_replica_yields_to_the_only_replica_of_a_service_whose_node_is_lost(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.join("n2")
+        await cluster.admission.admit(with_service(scaled_shop(), "worker", "worker:1", FixedScale(replicas=1)))
+        await autoscale(cluster, 7, 7)
+        home = cluster.places("shop")["shop.worker.1"]
+        await cluster.silence(home)
+        await cluster.tables.stats.delete(home)
+        await cluster.until(lambda: cluster.cache.snapshot(cluster.tables.outages))
+        await cluster.admission.give_up_node(home)
+        await cluster.until(lambda: cluster.places("shop").get("shop.worker.1") not in (None, home))
+        assert scale_of(cluster).reason == "makes room for the start of worker, which fits on no node"

@@ -121,7 +121,6 @@ class RoomController:
             is_rolling=rolling is not None,
             has_canary=rolling is not None and rolling.canary is not None and rolling.canary.is_running,
             is_paused=rolling is not None and rolling.paused_at is not None,
-            may_sleep=isinstance(rule, AdaptiveScale) and rule.min == 0,
             floor=floor,
         )
 

@@ -2,7 +2,7 @@
 
 The autoscaler may fill a node. If a new version or a run then fits nowhere, its deployment makes room in two steps:
 replicas that wait for a node are given up, since they would take the room; then one running replica leaves, and another
-only if that was not enough. The first replica of a stopped service gets room in the same way, and a database by
+only if that was not enough. The first replica of a service that has none gets room in the same way, and a database by
 database_room_core.py.
 
 Until the deploy has ended, the autoscaler adds to such a service only replicas for which room is left over: replicas
@@ -31,7 +31,6 @@ class ServiceRoom(msgspec.Struct, frozen=True, kw_only=True):
     is_rolling: bool = False
     has_canary: bool = False  # a running one
     is_paused: bool = False  # of the rollout
-    may_sleep: bool = False
     floor: int | None = None  # replicas that never yield; None: the autoscaler does not decide their number now
 
     @property
@@ -115,14 +114,14 @@ def _offer_room(services: Sequence[ServiceRoom], count_room: CountRoom | None) -
 
 
 def _list_claims(service: ServiceRoom) -> list[Allocation]:
-    """Return the allocations of runs, deploys and starts on demand for which the scheduler has found no node."""
+    """Return the allocations of runs, deploys and first replicas for which the scheduler has found no node."""
     allocations = (view.allocation for view in service.views)
     waiting = [one for one in allocations if one.node is None and one.desired != "stopped" and one.unplaced]
     waiting = [one for one in waiting if not one.is_too_large and not _waits_for_lock(one)]
     # With more replicas than wanted, an update proceeds: an old one leaves when its successor is ready
     is_stuck = service.is_rolling and service.scale is not None and len(service.placed) <= service.scale.wanted
-    is_waking = service.may_sleep and not service.placed
-    return [one for one in waiting if one.run or ((is_stuck or is_waking) and one.workload == service.workload)][:1]
+    is_down = not service.placed  # it wakes up, or has lost its node
+    return [one for one in waiting if one.run or ((is_stuck or is_down) and one.workload == service.workload)][:1]
 
 
 def _describe_claim(claim: Allocation, services: Sequence[ServiceRoom]) -> str:

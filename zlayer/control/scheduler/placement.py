@@ -152,7 +152,7 @@ class Scheduler:
         added = self._surplus.select_added(pending)
         memory = self._surplus.read_free_memory() if added else FreeMemory()
         batch = [_expect_memory(one, memory) if one.id in added else one for one in pending]
-        batch = self._put_standbys_between(batch, added, volumes)
+        batch = self._order_by_need(batch, added, volumes)
         results = place_on(self._occupancy.update(), batch, volumes, busy, memory.node_bytes)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
@@ -160,13 +160,13 @@ class Scheduler:
             if replica.id in waiting
         ]
 
-    def _put_standbys_between(
+    def _order_by_need(
         self, pending: Sequence[PendingReplica], added: Collection[AllocationId], volumes: Mapping[VolumeKey, NodeId]
     ) -> list[PendingReplica]:
-        """Let a new standby come after what the apps need, also once a silent node is lost, and before the autoscaler's
-        additions. After a failover, it would otherwise take the room of the lost node's replicas."""
+        """Return first what the apps need, also once a silent node is lost; then new standbys; and last the
+        autoscaler's additions. Those two would otherwise take the room of the lost node's replicas."""
         standbys = {one.id for one in pending if one.service.follows and volumes.keys().isdisjoint(one.volumes)}
-        if not standbys:
+        if not (standbys or added):
             return list(pending)
         batch = [*pending, *self._surplus.list_expected()]
         return sorted(batch, key=lambda one: (one.id in added, one.id in standbys))

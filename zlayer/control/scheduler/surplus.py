@@ -48,6 +48,8 @@ class Surplus:
 
     def list_expected(self) -> Iterator[PendingReplica]:
         """Yield the replacements that services will need, up to their `min`, if silent nodes stay silent."""
+        if not self._cache.snapshot(self._tables.outages):
+            return
         for key, views in replica_views(self._cache, self._tables).items():
             silent = [view.allocation for view in views if _is_live(view) and view.silent_since and not view.is_lost]
             service = allocation_spec(self._cache, self._tables, silent[0]) if silent else None
