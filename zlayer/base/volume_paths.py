@@ -127,6 +127,13 @@ def list_volume(folder: Path) -> list[str]:
         return os.listdir(root)  # noqa: PTH208 - a descriptor
 
 
+def file_bytes(folder: Path) -> int:
+    """Return the sum of the lengths of a volume's files."""
+    with open_folder(folder) as root:
+        walked = os.fwalk(".", dir_fd=root)
+        return sum(os.lstat(name, dir_fd=inner).st_size for _, _, files, inner in walked for name in files)
+
+
 def used_bytes(folder: Path) -> int:
     """Return the disk space of all entries of a volume."""
     with open_folder(folder) as root:

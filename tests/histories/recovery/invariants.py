@@ -24,6 +24,7 @@ import msgspec
 
 from histories.recovery.apps import PARTS, WHOLE_APP, read_files
 from histories.recovery.buckets import Buckets, Repository
+from histories.recovery.disks import draw_folders
 from histories.recovery.machine import WRITERS, Machine
 from histories.recovery.site import Site, simulated_programs
 from histories.recovery.story import (
@@ -39,7 +40,7 @@ from histories.recovery.story import (
 from histories.rules import ViolationError
 from histories.simulated import Crashes
 from histories.simulated_nodes import Folder
-from histories.simulated_server import SERVER
+from histories.simulated_server import DATA, SERVER
 from histories.virtual_time import VirtualLoop
 from zlayer.data import repository_password
 from zlayer.errors import ConflictError, SealError, ZlayerError
@@ -113,9 +114,10 @@ def simulate(history: History) -> tuple[str, Sequence[str]]:
     when = ""
     try:
         with simulated_programs(buckets), tempfile.TemporaryDirectory(prefix="zlayer-history-", dir=MEMORY) as folder:
+            chance = random.Random(f"disks {history}")
             for number, loss in enumerate(run(_play(history, buckets, Path(folder), done))):
                 when, buckets.repositories = f"1: a loss {loss.when}: ", loss.repositories
-                run(_recover(loss, buckets, Path(folder, f"loss-{number}")))
+                run(_recover(loss, buckets, Path(folder, f"loss-{number}"), chance))
     except (ViolationError, ZlayerError) as exc:
         return "\n".join((f"{when}{exc}", *crashes.found[:1])), done
     finally:
@@ -227,9 +229,10 @@ def _list_losses(story: Story, when: str, rows: set[int]) -> Iterator[Loss]:
         )
 
 
-async def _recover(loss: Loss, buckets: Buckets, folder: Path) -> None:
+async def _recover(loss: Loss, buckets: Buckets, folder: Path, chance: random.Random) -> None:
     asyncio.get_running_loop()._now = loss.loop_s + 60.0
     site = Site(buckets, Machine(SERVER, folder))
+    draw_folders(site.machine, {DATA, *loss.files}, chance, may_copy=False)
     try:
         await site.restore_state(loss.address, loss.key)
         require(not loss.is_reported, "the recovery has guessed at a fork")

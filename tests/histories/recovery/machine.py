@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from histories.simulated_nodes import Folder, Node, Replica, Target
+from histories.simulated_nodes import STEP_S, Folder, Node, Replica, Target
+from histories.simulated_server import DATA
 from histories.virtual_time import VirtualClock
 from zlayer.base.paths import Paths
 from zlayer.config import Config
@@ -19,20 +20,23 @@ from zlayer.link.work_runner import WorkRunner
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.continuous import ChangeReport, ChangeTarget, continuous_policy
 from zlayer.model.storage.data import DataBackup, DataPart, DumpLoaded, Repository
+from zlayer.model.storage.disks import DiskRecord
 from zlayer.model.storage.histories_core import BASE_FILE, PIECE_FILE, Base, BaseContent, Piece
-from zlayer.model.storage.host_folders import SLASH, with_named_folders
+from zlayer.model.storage.host_folders import SLASH, folder_path, is_host_folder, with_named_folders
 from zlayer.model.storage.major_upgrades import DataFolder, DataFolders, Transferred
 from zlayer.model.storage.replication_slots import backup_slot
-from zlayer.node.agent import NodeData
+from zlayer.model.storage.volumes import VolumeUse
+from zlayer.node.agent import NodeData, has_files
 from zlayer.node.agent.continuous.database_uploads import DatabaseUploads
 from zlayer.node.agent.continuous.replay_core import select_run
 from zlayer.node.agent.continuous.server_core import Server, renew_slot
 from zlayer.node.agent.continuous.stored_changes import StoredChanges
 from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.snapshots_core import backup_tags
+from zlayer.node.agent.volumes.disk_notes import note_disk
 
 PGDATA = "/var/lib/postgresql/data"
-HOST_FOLDER = "/nonexistent/zlayer-history"
+HOST_FOLDER = "/srv/zlayer-history"  # below the `root` of each machine
 WRITERS = ("app", "worker")
 # The parts of an app besides its database, each with the key of its data
 FILES = {
@@ -120,12 +124,13 @@ class Database:
 
 
 class Machine(Node):
-    """A node with real folders for its keys and its state."""
+    """A node with real folders for its keys and its state. The product's code checks real folders for files, too."""
 
     def __init__(self, name: str, folder: Path) -> None:
         super().__init__(name, Target(), lambda _: [])
         self.config = Config(**{f"{kind}_dir": str(folder / kind) for kind in ("data", "run", "config")})
         self.paths, self.clock = Paths.of(self.config), VirtualClock()
+        self.root = folder / "root"
         self.paths.agent.mkdir(parents=True)
         self.paths.run.mkdir()
         self.slots: dict[int, dict[str, int]] = {}  # by inode
@@ -180,7 +185,11 @@ class Machine(Node):
                 if kind == "RestoreVolume":
                     self.open(work.volume).fill_from(saved)
             case "FindFillable":
-                answer = [key for key in work.volumes if work.overwrites or not self.has_files(key)]
+                answer = [key for key in work.volumes if work.overwrites or not has_files(self.write_folder(key))]
+            case "MeasureVolumes":
+                await asyncio.sleep(2 * STEP_S)
+                folders = map(self.write_folder, work.volumes)
+                answer = [VolumeUse(folder="", used_bytes=1, is_empty=not has_files(folder)) for folder in folders]
             case "StageFolder":
                 await self.data.open_repository(work.repository)
                 self.folders[work.volume, "staged"] = await self._read(work.repository, work.part.snapshot, "data")
@@ -217,8 +226,26 @@ class Machine(Node):
                 return []
         return [answer]
 
-    def has_files(self, key: tuple[str, ...]) -> bool:
-        return bool(self.folders.get((key, ""), Folder()).system_id)
+    def locate(self, key: tuple[str, ...]) -> Path:
+        """Return the real folder of a volume or bind mount."""
+        return self.root / folder_path(key).lstrip("/") if is_host_folder(key) else self.paths.volumes.joinpath(*key)
+
+    def write_folder(self, key: tuple[str, ...]) -> Path:
+        """Let the real folder have a file if the simulated one has data, and return it."""
+        real, simulated = self.locate(key), self.folders.get((key, ""))
+        (real / "file").unlink(missing_ok=True)
+        if simulated is not None:
+            real.mkdir(parents=True, exist_ok=True)
+            if simulated.system_id:
+                (real / "file").touch()
+        return real
+
+    def write_folders(self) -> None:
+        """Bring all real folders up to date, with the node's notes of those that replicas have mounted."""
+        for key in {DATA, *FILES.values(), *(key for key, _ in self.folders)}:
+            real = self.write_folder(key)
+            if key in self.noted:
+                note_disk(DiskRecord(folder=str(real), place="/"), self.paths.disks)
 
     def _list_data(self, volumes: Sequence[tuple[str, ...]]) -> Iterator[DataFolder]:
         for key in volumes:

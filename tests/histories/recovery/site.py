@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import functools
 import secrets
-import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
@@ -16,7 +15,7 @@ import pytest
 
 from histories.memory_store import MemoryStore, Records
 from histories.recovery.buckets import Buckets, Process
-from histories.recovery.machine import FILES, Database, DumpSave, Machine
+from histories.recovery.machine import Database, DumpSave, Machine
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
 from histories.simulated_server import DATA, SERVER, Server
@@ -37,7 +36,6 @@ from zlayer.link import Nodes
 from zlayer.model.cluster import ClusterIdentity
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.node import NodeRecord
-from zlayer.model.storage.host_folders import is_host_folder, saved_folders
 from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import CLUSTER, Put, Tables, WatchCache
 
@@ -151,13 +149,9 @@ class Site(SimulatedWorld):
     async def restore_state(self, source: str | Path, key: SealingKey, at: str = "", **options: bool) -> None:
         """Do what `zlayer backup restore` does with a target's address, or with a file."""
         paths = self.machine.paths
-        shutil.rmtree(paths.volumes, ignore_errors=True)
-        for volume in (key for key, purpose in self.machine.folders if not (purpose or is_host_folder(key))):
-            paths.volumes.joinpath(*volume, "PG_VERSION").mkdir(parents=True)
-        is_empty = not self.machine.has_files(FILES["uploads"])
+        self.machine.write_folders()
         with tempfile.TemporaryDirectory(dir=paths.run) as folder, pytest.MonkeyPatch.context() as patch:
-            patch.setattr("zlayer.data.state.adapt_state._is_empty", lambda _: is_empty)  # these read the real disk
-            patch.setattr("zlayer.data.state.adapt_state._lacks_folders", lambda one: is_empty and saved_folders(one))
+            patch.setattr("zlayer.data.state.machine_folders.folder_path", self.machine.locate)
             file, target = (
                 (source, None) if isinstance(source, Path) else await fetch_branch(source, {}, key, Path(folder), at)
             )

@@ -10,6 +10,7 @@ from pathlib import Path
 from histories.commands import RESTORE_ALL
 from histories.recovery.apps import find_database, read_files, shop
 from histories.recovery.buckets import Buckets
+from histories.recovery.disks import draw_folders
 from histories.recovery.hurry import Hurry
 from histories.recovery.machine import FILES, Machine
 from histories.recovery.site import OUTAGES, Site
@@ -67,6 +68,7 @@ class Story:
         """`app`: the services besides the database, from `FILES`."""
         self.app, self.chance = app, random.Random(seed)
         self._restore_chance = random.Random(f"restores {seed}")  # separate, so that it changes no other draw
+        self._disk_chance = random.Random(f"disks {seed}")  # the same
         self.saved_files: dict[tuple[str, ...], set[int]] = {}  # by volume or bind mount of these services
         self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder
         self._numbers, self.clock = itertools.count(2), VirtualClock()
@@ -82,7 +84,10 @@ class Story:
         self.state_file: tuple[Path, SealingKey, object] | None = None
 
     def new_machine(self, name: str = SERVER) -> Machine:
-        return Machine(name, self._folder / str(next(self._numbers)))
+        machine = Machine(name, self._folder / str(next(self._numbers)))
+        if self.sites and name == SERVER:
+            draw_folders(machine, {DATA, *(FILES[one] for one in self.app)}, self._disk_chance, may_copy=False)
+        return machine
 
     async def begin(self) -> None:
         self.site = Site(self.buckets, self.new_machine())

@@ -11,10 +11,13 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.base.mounts import find_mount, read_mounts
+from zlayer.base.paths import Paths
 from zlayer.config import Config
 from zlayer.data.backups.data_core import unprotected_services
+from zlayer.data.backups.recovery_plan_core import list_written
 from zlayer.data.databases.major_upgrades_core import READER
+from zlayer.data.state.folders_core import FolderFacts, find_saved_bytes, lacks_data
+from zlayer.data.state.machine_folders import are_local, inspect_folder
 from zlayer.data.state.rehearsal import leave_production
 from zlayer.data.state.succession import Succession
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
@@ -23,17 +26,18 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.storage.backups import BackupRecord
 from zlayer.model.storage.continuous import continuous_policy
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.storage.data import DataBackup, is_temporary
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
-from zlayer.model.storage.host_folders import folder_path, is_host_folder, saved_folders
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import list_folder_keys, select_mounted, waiting_scale
 from zlayer.model.storage.volumes import STATE_RESTORED, MissingMark, VolumeKey, VolumeRecord, is_image_volume
-from zlayer.node.agent import list_formers
+from zlayer.node.agent import has_files, list_formers
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
 
 GONE = "the state was restored on a machine where it did not run"
 
 Services = Mapping[tuple[str, str], Service]
+BindMounts = Mapping[tuple[str, str], Sequence[VolumeKey]]  # by service
 
 
 class MissingParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,12 +79,18 @@ async def adapt_state(
         if succession.is_rehearsal:
             await _write(store, await leave_production(tables, node), 1)  # a deployment may fill a transaction
         services = await _read_services(tables)
-        missing = await _list_missing_volumes(tables, node, None if is_foreign else volumes)
-        affected = await _services_without_volumes(tables, services, node, missing, is_foreign=is_foreign)
-        foreign = ("/".join(key) for key in sorted(affected) if is_foreign and _has_local_folders(services[key]))
+        binds = await _list_bind_mounts(tables, services)
+        foreign = sorted(key for key in services if is_foreign and are_local(binds[key]))
+        folders = await _inspect_folders(tables, node, succession.present, binds)
+        missing = await _select_lacking(tables, folders)
+        if is_foreign:
+            missing.update(key for key in folders if not is_host_folder(key))
+            missing.update(key for service in foreign for key in binds[service])
+        affected = await _services_without_volumes(tables, services, node, missing)
         apart = await _name_apart(tables, services, node, affected)
+        foreign_names = tuple("/".join(key) for key in foreign if key in affected)
         await tables.lineage.put(
-            CLUSTER, msgspec.structs.replace(lineage, node=node, apart=apart, foreign_folders=tuple(foreign))
+            CLUSTER, msgspec.structs.replace(lineage, node=node, apart=apart, foreign_folders=foreign_names)
         )
         status_changes = [
             tables.status.op_put(record.key, _stopped_status(record.value, now))
@@ -107,7 +117,7 @@ async def adapt_state(
             ]
             await _write(store, stopped, limits.batch_operations)
             waiting = {key: services[key] for key in affected}
-            marks = await _mark_missing(tables, waiting, missing, now, is_foreign=is_foreign)
+            marks = await _mark_missing(tables, waiting, missing, now)
             await _write(store, marks, limits.batch_operations)
             await _write(
                 store, [await _scale_to_zero(tables, key, now) for key in sorted(affected)], limits.batch_operations
@@ -153,11 +163,11 @@ async def _delete_server_keys(tables: Tables, nodes: Sequence[NodeRecord]) -> li
 
 
 async def _delete_missing_copies(tables: Tables, node: NodeId, volumes: Path, *, is_foreign: bool) -> list[Operation]:
-    """Delete the records of the node's former copies whose deployments have no folder on this machine."""
+    """Delete the records of the node's former copies whose deployments have no files on this machine."""
     writes: list[Operation] = [
         tables.volume_formers.op_delete(record.key)
         for record in await tables.volume_formers.all()
-        if record.value.node == node and (is_foreign or not (volumes / record.value.volume[0]).exists())
+        if record.value.node == node and (is_foreign or not has_files(volumes / record.value.volume[0]))
     ]
     for record in await tables.data_restores.all():
         exchanges = record.value.exchanges
@@ -177,7 +187,7 @@ async def _put_aside(tables: Tables, node: NodeId, volumes: Path, now: float) ->
         if not (is_image_volume(key) or is_host_folder(key)):
             former = FormerRecord(volume=key, node=node, id=former_id(now), at=now, why=OTHER_BRANCH, is_only_copy=True)
             formers += [msgspec.structs.replace(former, id=name) for name in list_formers(volumes.joinpath(*key))]
-            if volumes.joinpath(*key).exists():
+            if has_files(volumes.joinpath(*key)):
                 formers.append(msgspec.structs.replace(former, pending="keep volume", is_replaced=True))
     return [tables.volume_formers.op_put(one.key, one) for one in formers]
 
@@ -214,19 +224,37 @@ async def _name_apart(
     )
 
 
-async def _list_missing_volumes(tables: Tables, node: NodeId, volumes: Path | None) -> set[VolumeKey]:
-    """Return the node's named volumes that this machine lacks. `volumes`: its folder of named volumes; None: all its
-    data is of another branch."""
+async def _list_bind_mounts(tables: Tables, services: Services) -> BindMounts:
+    """Return the bind mounts that the backups of each service contain."""
+    scales = {record.key: record.value for record in await tables.scale.all()}
+    return {key: list_folder_keys(service, key[0], scales.get(service_key(*key))) for key, service in services.items()}
+
+
+async def _inspect_folders(
+    tables: Tables, node: NodeId, paths: Paths, binds: BindMounts
+) -> Mapping[VolumeKey, FolderFacts]:
+    """Return what this machine has of the node's named volumes, and of the bind mounts."""
+    keys = {key for own in binds.values() for key in own}
+    for record in await tables.volumes.all():
+        if record.value.node == node and not (is_image_volume(record.key) or is_host_folder(record.key)):
+            keys.add(record.key)
+    return {key: inspect_folder(key, paths) for key in keys}
+
+
+async def _select_lacking(tables: Tables, folders: Mapping[VolumeKey, FolderFacts]) -> set[VolumeKey]:
+    services = {one.key[0]: list(one.value.spec.services.values()) for one in await tables.deployments.all()}
+    backups: dict[str, list[DataBackup]] = {}
+    for record in await tables.data_backups.all():
+        backups.setdefault(record.key[0], []).append(record.value)
     return {
-        record.key
-        for record in await tables.volumes.all()
-        if record.value.node == node and not (is_image_volume(record.key) or is_host_folder(record.key))
-        if volumes is None or not volumes.joinpath(*record.key).exists()
+        key
+        for key, folder in folders.items()
+        if lacks_data(folder, find_saved_bytes(key, services.get(key[0], ()), backups.get(key[0], ())))
     }
 
 
 async def _mark_missing(
-    tables: Tables, waiting: Services, missing: Collection[VolumeKey], now: float, *, is_foreign: bool
+    tables: Tables, waiting: Services, missing: Collection[VolumeKey], now: float
 ) -> list[Operation]:
     """Mark the missing volumes and bind mounts of the `waiting` services. Volumes that no service mounts are marked if
     their deployment has backups: a deploy may use them again."""
@@ -238,11 +266,8 @@ async def _mark_missing(
         if key[0] in backed_up
         if key[0] not in specs or not any(select_mounted(one, [key]) for one in specs[key[0]].services.values())
     }
-    for (deployment, name), service in waiting.items():
-        scale = (await tables.scale.get(*service_key(deployment, name))).value
-        is_replaced = is_foreign and _has_local_folders(service)
-        folders = [key for key in list_folder_keys(service, deployment, scale) if is_replaced or _is_empty(key)]
-        marked.update(select_mounted(service, [*folders, *(key for key in missing if key[0] == deployment)]))
+    for (deployment, _), service in waiting.items():
+        marked.update(select_mounted(service, (key for key in missing if key[0] == deployment)))
     records = {record.key: record.value for record in await tables.volumes.all()}
     mark, unbound = MissingMark(at=now, cause=STATE_RESTORED), VolumeRecord(node=None, at=now)
     return [
@@ -251,42 +276,27 @@ async def _mark_missing(
     ]
 
 
-def _is_empty(key: VolumeKey) -> bool:
-    folder = Path(folder_path(key))
-    return not (folder.is_dir() and any(folder.iterdir()))
-
-
 async def _services_without_volumes(
-    tables: Tables, services: Services, node: NodeId, volumes: Collection[VolumeKey], *, is_foreign: bool
+    tables: Tables, services: Services, node: NodeId, missing: Collection[VolumeKey]
 ) -> set[tuple[str, str]]:
-    """Return services that mount one of the missing `volumes`, or whose host folder is missing on this machine."""
-    missing = {key[:2] for key in volumes}
+    """Return the services that mount a `missing` volume, or that ran here and have a `missing` bind mount."""
+    mounts = {key[:2] for key in missing}
     # The state may be older than the first backup of a host folder, which has no record either
     has_target = bool(await tables.data_targets.all())
-    allocations = [record.value for record in await tables.allocations.all()]
-    elsewhere = {(one.deployment.lower(), one.service) for one in allocations if one.node not in (None, node)}
-    return {
-        key
-        for key, service in services.items()
-        if any((key[0], volume.name) in missing for volume in service.volumes)
-        or (
-            has_target
-            and key not in elsewhere
-            and (_lacks_folders(service) or (is_foreign and _has_local_folders(service)))
-        )
-    }
+    elsewhere = await _list_services_elsewhere(tables, node)
+    affected = set()
+    for key, service in services.items():
+        needed = {volume.name for volume in service.volumes if volume.name}
+        if has_target and key not in elsewhere:
+            needed.update(list_written(service))
+        if any((key[0], name) in mounts for name in needed):
+            affected.add(key)
+    return affected
 
 
-def _has_local_folders(service: Service) -> bool:
-    """Return whether the service has host folders, and none that it may share with the server of another branch."""
-    folders = [Path(volume.host or "").resolve() for volume in saved_folders(service)]
-    return bool(folders) and not any(find_mount(folder, read_mounts()).is_remote for folder in folders)
-
-
-def _lacks_folders(service: Service) -> bool:
-    """Return whether one of the service's host folders is missing on this machine, or all of them are empty."""
-    folders = [Path(volume.host or "") for volume in saved_folders(service)]
-    return not all(map(Path.is_dir, folders)) or (bool(folders) and not any(any(one.iterdir()) for one in folders))
+async def _list_services_elsewhere(tables: Tables, node: NodeId) -> set[tuple[str, str]]:
+    allocations = (record.value for record in await tables.allocations.all())
+    return {(one.deployment.lower(), one.service) for one in allocations if one.node not in (None, node)}
 
 
 async def _write(store: Store, writes: Sequence[Operation], size: int) -> None:

@@ -12,6 +12,7 @@ from zlayer.data.state.succession_core import MachineLineage, StateSource, has_f
 from zlayer.errors import ConflictError, RecordUnreadableError
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.storage.lineage_core import Lineage, Writer
+from zlayer.node.agent import has_files
 from zlayer.security.keys import KeyringFile
 from zlayer.store import CLUSTER, Tables
 
@@ -41,7 +42,7 @@ class Succession(msgspec.Struct, frozen=True, kw_only=True):
             earlier, supersedes = machine.writers, machine.lineage.supersedes | restored.supersedes
             if machine.lineage.writer != restored.writer:
                 restored = msgspec.structs.replace(machine.lineage, supersedes=supersedes)
-        elif not is_foreign and any(self.present.volumes.glob("*/*")):
+        elif not is_foreign and has_files(self.present.volumes):
             earlier = (restored.writer,)
         lineage = next_lineage(restored, Writer(id=secrets.token_hex(4), since=now), source.wrote_at if source else {})
         lineage = msgspec.structs.replace(lineage, is_rehearsal=self.is_rehearsal)

@@ -16,7 +16,8 @@ from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
-from zlayer.node.agent.volumes.disk_notes import doubt_departures
+from zlayer.node.agent.volumes.disk_notes import doubt_departures, has_disk_note
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.leftovers import discard_leftovers
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies, list_formers
@@ -46,6 +47,8 @@ __all__ = [
     "fetch_state",
     "find_method",
     "find_unknown_volumes",
+    "has_disk_note",
+    "has_files",
     "list_formers",
     "list_snapshots",
     "lock_as",

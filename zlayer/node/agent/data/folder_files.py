@@ -11,41 +11,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from zlayer.base.volume_paths import FOLDER, open_entry, open_folder, open_path, remove_entry
-from zlayer.model.storage.host_folders import FORMER_FILES
 from zlayer.node.agent.data.dumps_core import has_database
 from zlayer.node.agent.data.volume_files import scan_folder
+from zlayer.node.agent.volumes.folder_content import NOT_OF_USERS
 from zlayer.node.agent.volumes.initial_content import CHUNK, TEMPORARY, copy_attributes
 
 STAGED = "files"  # in the staging folder
 _JOURNALS = ("-wal", "-shm", "-journal")  # SQLite would apply those of a later time to a restored database
 
 
-def has_files(folder: Path) -> bool:
-    """Return whether there is anything but empty folders. Images and other mounts create such folders."""
-    try:
-        with open_folder(folder) as root:
-            return _has_files(root)
-    except FileNotFoundError:
-        return False
-    except NotADirectoryError:
-        return True
-
-
-def _has_files(folder: int) -> bool:
-    entries = _list_entries(folder)
-    if not all(entries.values()):
-        return True
-    for name in entries:
-        with open_entry(name, FOLDER, folder) as inner:
-            if _has_files(inner):
-                return True
-    return False
-
-
 def _list_entries(folder: int) -> dict[str, bool]:
     """Return the entries of users, and whether each is a folder."""
     entries = scan_folder(folder).items()
-    return {name: kind for name, kind in entries if not name.startswith((TEMPORARY, FORMER_FILES, "lost+found"))}
+    return {name: kind for name, kind in entries if not name.startswith(NOT_OF_USERS)}
 
 
 def open_staging(folder: Path) -> int:

@@ -19,7 +19,6 @@ from zlayer.node.agent.container.host_access import has_network_mount
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.folder_files import (
     drop_staged,
-    has_files,
     make_staged,
     name_staged,
     open_staging,
@@ -28,6 +27,7 @@ from zlayer.node.agent.data.folder_files import (
 from zlayer.node.agent.data.local_copy import LocalCopy, survey_volume
 from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.volume_files import copy_settings
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.node_volumes import disk_errors
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content

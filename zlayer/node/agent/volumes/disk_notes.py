@@ -69,6 +69,11 @@ def note_disk(note: DiskRecord, notes: Path) -> None:
     remove_quietly(note_path.with_suffix(LEFT))
 
 
+def has_disk_note(folder: Path, notes: Path) -> bool:
+    """Return whether a container on this machine has mounted the folder. Raises OSError."""
+    return _path(folder, notes).exists()
+
+
 def note_volume(folder: Path, notes: Path, *, has_image: bool) -> None:
     """Save that a volume has data here. `has_image`: the data is in a disk image beside it. Raises OSError."""
     place = find_mount((folder.parent if has_image else folder).resolve(), read_mounts()).place

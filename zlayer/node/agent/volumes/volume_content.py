@@ -18,6 +18,7 @@ from zlayer.errors import ConflictError
 from zlayer.model.storage.volumes import VolumeUse
 from zlayer.native import sync_file_system
 from zlayer.node.agent.volumes.disk_notes import forget_disk
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.initial_content import clear_fill_marker
 from zlayer.node.agent.volumes.volume_mounts import (
     ENV,
@@ -55,7 +56,7 @@ def _measure(folder: Path, within_s: float) -> VolumeUse:
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=max(0.0, within_s), env=ENV, check=False
         )  # du exits with 1 when files disappear meanwhile
-        is_empty = set(list_volume(folder)) <= {"lost+found"}
+        is_empty = not has_files(folder)
         return VolumeUse(folder=str(folder), used_bytes=int(result.stdout.split()[0]), is_empty=is_empty)
     except (OSError, subprocess.TimeoutExpired, IndexError, ValueError):
         return VolumeUse(folder=str(folder))
