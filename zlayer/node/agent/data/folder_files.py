@@ -54,6 +54,13 @@ def drop_staged(folder: Path) -> None:
         remove_entry(TEMPORARY, root)
 
 
+def remove_files(folder: Path) -> None:
+    """Empty a volume whose files have moved to another one."""
+    with open_folder(folder) as root:
+        for name in _list_entries(root):
+            remove_entry(name, root)
+
+
 def place_staged(folder: Path, former: str, *, is_exact: bool = False) -> bool:
     """Move the restored files to their places. Return whether the subfolder `former` has got replaced files.
 

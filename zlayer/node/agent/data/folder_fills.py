@@ -10,6 +10,7 @@ from pathlib import Path
 
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import make_folder, remove_tree
+from zlayer.base.folder_passes import LEFT_OUT
 from zlayer.base.paths import Paths
 from zlayer.base.volume_paths import mount_without_links
 from zlayer.errors import ForbiddenError, NotFoundError
@@ -76,7 +77,7 @@ class FolderFills:
         try:
             async with self._guard.at(local).guarding(Demand(_WORK, part.read_bytes, is_urgent=True)):
                 await restic.restore(part.snapshot, local)
-            await run_in_volume_thread(_copy, local / part.file, staging)
+            await run_in_volume_thread(copy_to_staging, local / part.file, staging)
         finally:
             await asyncio.shield(run_in_volume_thread(remove_tree, local))
 
@@ -90,7 +91,7 @@ class FolderFills:
             survey = await run_in_volume_thread(survey_volume, loaded, ())
         async with self._staging(key, survey.used_bytes) as staging:
             await run_in_volume_thread(copy_settings, await run_in_volume_thread(self._folders.find, key), loaded)
-            await run_in_volume_thread(_copy, loaded, staging)
+            await run_in_volume_thread(copy_to_staging, loaded, staging)
 
     @contextlib.asynccontextmanager
     async def _staging(self, key: VolumeKey, size_bytes: int) -> AsyncIterator[int]:
@@ -125,10 +126,11 @@ class FolderFills:
         return has_former
 
 
-def _copy(source: Path, staging: int) -> None:
+def copy_to_staging(source: Path, staging: int) -> None:
+    """Stage the files of a volume. Blocks, and raises ConflictError without space, OSError."""
     staged = make_staged(staging)
     try:
-        LocalCopy(source, _path_of(staged), ()).update(since_ns=0)
+        LocalCopy(source, _path_of(staged), LEFT_OUT).update(since_ns=0)
     finally:
         os.close(staged)
 

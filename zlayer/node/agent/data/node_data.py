@@ -39,6 +39,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.continuous.replays import Replays
 from zlayer.node.agent.data.data_folders import DataFolders
+from zlayer.node.agent.data.disk_moves import are_on_one_disk, exchange_by_copy
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
 from zlayer.node.agent.data.folder_fills import FolderFills
@@ -67,7 +68,7 @@ from zlayer.node.agent.data.volume_files import (
 from zlayer.node.agent.volumes.data_files import find_data_files
 from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
-from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
+from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, exchanged_marker, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.agent.volumes.waiting_commits import end_waiting
@@ -286,7 +287,10 @@ class NodeData:
                 copy_settings(*folders)
             end_waiting(folders[1])
             if not is_host_folder(one):
-                exchange_volumes(*folders)
+                if are_on_one_disk(*folders):
+                    exchange_volumes(*folders)
+                else:
+                    exchange_by_copy(*folders)
                 remember_volume(folders[0], self._paths)
                 return
             exchange_paths(*folders)  # only for a former copy that zlayer 0.2.0 made by the same rename
@@ -310,7 +314,8 @@ class NodeData:
             status = await in_thread((disk if disk.exists() else folder).stat)
         except OSError as exc:
             raise HostError("the restored data is missing", where=str(folder), why=str(exc)) from exc
-        return f"{status.st_dev}:{status.st_ino}"
+        identity = f"{status.st_dev}:{status.st_ino}"
+        return f"{identity}:exchanged" if exchanged_marker(folder).exists() else identity
 
     async def find_databases(self, volumes: Sequence[VolumeKey], marker: str = "") -> Sequence[VolumeKey]:
         """Return the volumes that have files of a database server. Raises HostError."""

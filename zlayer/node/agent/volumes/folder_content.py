@@ -16,10 +16,10 @@ def has_files(folder: Path) -> bool:
     """Return whether there is a file or link at any depth, also on a disk that is mounted there. Blocks.
 
     A new disk, a setup script or a fresh clone leaves `lost+found`, empty folders and placeholders such as `.gitkeep`,
-    which are no data. A folder that cannot be read counts as having files, and so does a volume's disk image.
+    which are no data. A folder that cannot be read counts as having files, like a disk image that is not mounted.
     """
     try:
-        if disk_image_path(folder).exists():
+        if disk_image_path(folder).exists() and not folder.is_mount():
             return True
         with open_folder(folder) as root:
             return _has_files(root)

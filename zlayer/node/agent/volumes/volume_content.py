@@ -87,7 +87,7 @@ def remove_volume(folder: Path, paths: Paths) -> None:
             remove_tree(removed)
         if place.exists():
             place.rename(removed)  # by one rename: a partly deleted volume would look like a complete one
-        for leftover in (disk, growing_marker(disk)):
+        for leftover in (disk, growing_marker(disk), exchanged_marker(folder)):
             remove_quietly(leftover)
         if folder.is_symlink():
             folder.unlink()
@@ -189,9 +189,29 @@ def sibling_folder(volume: Path, purpose: str) -> Path:
     return place.with_name(f".{place.name}.{purpose}")
 
 
+def exchanged_marker(volume: Path) -> Path:
+    """Return the path of a file that each exchange by a copy creates or deletes: the folder's inode stays the same."""
+    return volume.with_name(f".{volume.name}.exchanged")
+
+
+def has_foreign_disk(folder: Path) -> bool:
+    """Return whether something other than the volume's own disk image is mounted there."""
+    return folder.is_mount() and not disk_image_path(folder).exists()
+
+
+def occupied_disk_error(folder: Path) -> ConflictError:
+    """Return the error for a volume on another disk whose files would have to become a former copy."""
+    return ConflictError(
+        "the volume's folder is on another disk, and has files",
+        why="zlayer cannot keep them as a former copy",
+        fix=f"`zlayer stop` the services that run on the volume, move everything but lost+found out of {folder}, "
+        "and repeat this",
+    )
+
+
 def check_no_foreign_disk(folder: Path) -> None:
     """Raise ConflictError if something other than the volume's own disk image is mounted there."""
-    if folder.is_mount() and not disk_image_path(folder).exists():
+    if has_foreign_disk(folder):
         raise ConflictError(
             "another disk is mounted at the volume's folder",
             where=str(folder),

@@ -24,10 +24,13 @@ from zlayer.model.storage.former_data import FormerStep, NodeSurvey
 from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, volume_name
 from zlayer.node.agent.volumes.disk_notes import forget_disk, note_departure, settle_departures
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.initial_content import clear_fill_marker
 from zlayer.node.agent.volumes.node_volumes import FindFolder, disk_errors, find_folder, volume_folder
 from zlayer.node.agent.volumes.volume_content import (
     check_no_foreign_disk,
+    has_foreign_disk,
+    occupied_disk_error,
     open_volume,
     remove_empty_parents,
     sibling_folder,
@@ -205,7 +208,10 @@ class VolumeCopies:
         if is_standby and open_volume(source) and not _end_standby(source):
             _drop(source)
         make_folder(former.parent, mode=0o755)
-        self._rename(source, former)
+        if not has_foreign_disk(source):
+            self._rename(source, former)
+        elif has_files(source):
+            raise occupied_disk_error(source)
         if not disk_image_path(former).exists():
             make_folder(former, mode=0o755)
         if is_standby:
