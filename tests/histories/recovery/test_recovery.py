@@ -18,6 +18,7 @@ from histories.simulated_server import CommandFailedError
 from zlayer.cli.storage import restore_all as restore_all_command
 from zlayer.config import BackupConfig, SpecLimits
 from zlayer.control.jobs.cron_core import check_schedule
+from zlayer.data.backups.restore_actions_core import RestoreActions
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import ConflictError
 from zlayer.model.jobs import JobRecord
@@ -78,9 +79,7 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 
 
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
-    monkeypatch.setattr(
-        "zlayer.data.backups.shared_volumes.SharedVolumes.fill", lambda *_, **__: asyncio.sleep(0, set())
-    )
+    monkeypatch.setattr("zlayer.data.backups.recoveries.plan_restore", lambda *_: RestoreActions())
     assert "has other files" in simulate(UPLOADS)[0]
 
 

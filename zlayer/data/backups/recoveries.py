@@ -1,4 +1,4 @@
-"""Restores a service from what the request names, or from the newest backups of its volumes."""
+"""Restores a service: collects the facts, and executes what `restore_actions_core.plan_restore` makes of them."""
 
 import contextlib
 import logging
@@ -7,17 +7,26 @@ from collections.abc import Sequence, Set
 import msgspec
 
 from zlayer.data.backups.branches_core import describe_branch
-from zlayer.data.backups.recovery_core import Holdings, choose_restore, find_earlier_data, find_emptied_at
-from zlayer.data.backups.recovery_plan_core import choose_own_source
-from zlayer.data.backups.restore_choice_core import advise_earlier_data, choose_by_volume
-from zlayer.data.backups.restored_starts import read_holdings
-from zlayer.data.backups.shared_volumes import SharedVolumes
+from zlayer.data.backups.in_place_restores import InPlaceRestore
+from zlayer.data.backups.recovery_core import find_earlier_data, find_emptied_at
+from zlayer.data.backups.recovery_plan_core import Offer, list_written, name_mount
+from zlayer.data.backups.restore_actions_core import (
+    DataFacts,
+    Fill,
+    RestoreActions,
+    describe_choice,
+    is_open,
+    plan_restore,
+    select_intact,
+)
+from zlayer.data.backups.restore_choice_core import advise_earlier_data
+from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.backups.target_listings import TargetListings
 from zlayer.data.continuous.moment_copies import MomentCopies
 from zlayer.data.continuous.moment_restores import MomentRestores
-from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.errors import ConflictError, DataBackupError
-from zlayer.model.storage.data import DataBackup, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import PRESENT_FILES, UNSAVED_VOLUMES, DataBackup, DataRestored, DataRestoreRequest
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.moments_core import Covering
@@ -34,101 +43,129 @@ class Recoveries:
         self._backups = copies.backups
         self._moments = moments
         self._listings = listings
+        self._restores = copies.restores
+        self._cache, self._tables = copies.restores.parts.cache, copies.restores.parts.tables
+        self._facts = FactReader(self._tables, self._cache, self._backups)
 
     def choose(self, deployment: str, service: str) -> RestoreChoice:
         """Return what a restore takes if it names no backup. Asks no target."""
-        parts = self._copies.restores.parts
-        lacks_data = is_waiting(parts.cache, parts.tables, deployment, service)
-        stored = parts.cache.snapshot(parts.tables.data_targets)
-
-        def choose_at(targets: Sequence[str]) -> RestoreChoice:
-            return choose_by_volume(
-                deployment, *self._read_holdings(deployment, service, targets), is_waiting=lacks_data
-            )
-
-        choice = choose_at([name for (name,) in stored])
-        if not lacks_data:
+        stored = self._cache.snapshot(self._tables.data_targets)
+        facts = self._facts.read(deployment, [name for (name,) in stored], service)
+        choice = describe_choice(facts, service)
+        if service not in facts.waiting:
             return choice
         # One target is enough for a recovery. A failed one may answer again, so its backups are still named
-        readable = choose_at([name for (name,), one in stored.items() if not one.value.problem])
+        working = [name for (name,), one in stored.items() if not one.value.problem]
+        readable = describe_choice(self._facts.read(deployment, working, service), service)
         return msgspec.structs.replace(readable, sources=choice.sources) if readable.sources else choice
 
     async def restore(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
         """Raises as `MomentRestores`, and ConflictError if the data may be that of another branch. A `source` in
         the request is a service of the same deployment."""
-        is_open = request.at is None and not (request.backup or request.source)
-        parts = self._copies.restores.parts
-        if (lacks_data := is_waiting(parts.cache, parts.tables, deployment, service)) and not request.is_beside:
+        facts = await self._collect_facts(deployment, service, request)
+        actions = plan_restore(facts, service, request)
+        for fill in actions.fills:
+            await self._fill(deployment, fill)
+        if actions.refusal is not None:
+            raise actions.refusal
+        if actions.only_starts:
+            return await self._start(facts, service, actions.spared)
+        return self._with_earlier_data(await self._restore_source(deployment, service, request, actions), service)
+
+    async def _collect_facts(self, deployment: str, service: str, request: DataRestoreRequest) -> DataFacts:
+        """For a service without its data, ask the nodes and the targets first."""
+        lacks_data = is_waiting(self._cache, self._tables, deployment, service)
+        if lacks_data and not request.is_beside:
             await self._refuse_strangers(f"{deployment}/{service}")
-            unknown = await parts.missing.update(deployment)
-            if is_open and (own := select_mounted(self._copies.restores.find_service(deployment, service), unknown)):
+            unknown = await self._restores.parts.missing.update(deployment)
+            if is_open(request) and (own := select_mounted(self._restores.find_service(deployment, service), unknown)):
                 raise ConflictError(
                     f"{deployment}/{service} was not restored: {describe_mount(own[0])} may have files",
                     why="its node does not answer, or another operation works on it",
                     fix="repeat this when `zlayer volume ls` shows neither",
                 )
         targets: Sequence[str] = [view.name for view in self._backups.targets.list()]
-        holdings = self._backups.holdings(deployment, service)
-        if is_open and (lacks_data or find_emptied_at(holdings)):
+        if is_open(request) and (lacks_data or find_emptied_at(self._backups.holdings(deployment, service))):
             targets = await self._read_targets(deployment, service)
-            holdings = self._backups.holdings(deployment, service).at_targets(targets)
-        if is_open and not (lacks_data or request.is_beside):  # `SharedVolumes` chooses for a service that waits
-            choice = choose_by_volume(deployment, *self._read_holdings(deployment, service, targets), is_waiting=False)
-            choice.check(f"{deployment}/{service}")
-            if choice.backup is not None:
-                return await self._restore_from(deployment, service, _name_backup(request, choice.backup))
-        source = (choose_own_source if lacks_data else choose_restore)(holdings) if is_open else None
-        spared: Set[str] = set()
-        if lacks_data and not (request.is_beside or request.replica):
-            shared = SharedVolumes(self._backups, self._copies.restores, deployment, service, targets)
-            spared = await shared.fill(is_chosen=is_open)
-            if is_open and (started := await shared.start_if_complete(spared)):
-                # The restore of another deployed service reports the earlier data of that service's backup
-                maker = started.backup.service
-                is_reported = maker != service and self._backups.places.find_service(deployment, maker) is not None
-                return started if is_reported else self._with_earlier_data(started, service)
-            if is_open and (inherited := shared.find_inherited()) is not None:
-                request = _name_backup(request, inherited)
+        facts = self._facts.read(deployment, targets, service)
+        if not (lacks_data and is_open(request)):
+            return facts
+        emptied = await find_lost(self._cache, self._tables, self._restores.parts.nodes, select_intact(facts, service))
+        return msgspec.structs.replace(facts, emptied=emptied)
+
+    async def _fill(self, deployment: str, fill: Fill) -> None:
+        spec, parts = fill.offer.spec, self._restores.parts
+        spared = list_written(spec).keys() - fill.mounts
+        restore = InPlaceRestore(parts, deployment, spec, fill.backup, 0, spared=spared, starts=False)
+        await restore.spare_intact_replicas()
+        await self._restores.complete(restore.run(overwrites_folders=False))
+
+    async def _restore_source(
+        self, deployment: str, service: str, request: DataRestoreRequest, actions: RestoreActions
+    ) -> DataRestored:
+        source = actions.source
+        if isinstance(source, DataBackup) and source.service != service:
+            request = msgspec.structs.replace(request, source=f"{source.deployment}/{source.service}", backup=source.id)
         if request.source:
-            return await self._restore_from(deployment, service, request)
+            return await self._restores.restore_from(deployment, service, request)
         if at := (source if isinstance(source, Covering) else request.at):
-            restored = await self._moments.restore(deployment, service, at, request)
-        else:
-            restored = await self._copies.restores.restore(
-                deployment,
-                service,
-                source.id if isinstance(source, DataBackup) else request.backup,
-                is_beside=request.is_beside,
-                replica=request.replica,
-                overwrites_folders=request.overwrites_folders,
-                is_chosen=is_open,
-                spared=spared,
-            )
-        return self._with_earlier_data(restored, service)
+            return await self._moments.restore(deployment, service, at, request)
+        return await self._restores.restore(
+            deployment,
+            service,
+            source.id if isinstance(source, DataBackup) else request.backup,
+            is_beside=request.is_beside,
+            replica=request.replica,
+            overwrites_folders=request.overwrites_folders,
+            is_chosen=is_open(request),
+            spared=actions.spared,
+        )
+
+    async def _start(self, facts: DataFacts, service: str, spared: Set[str]) -> DataRestored:
+        """Start a service whose own backup has nothing to add."""
+        backup, found = self._describe_data(facts, service, spared)
+        took_s = await self._restores.exchanges.restart(facts.deployment, service, backup.id)
+        started = DataRestored(
+            backup=backup, deployment=facts.deployment, service=service, took_s=took_s, found=found, can_undo=False
+        )
+        # The restore of another deployed service reports the earlier data of that service's backup
+        is_reported = backup.service != service and backup.service in facts.holdings
+        return started if is_reported else self._with_earlier_data(started, service)
+
+    def _describe_data(self, facts: DataFacts, service: str, spared: Set[str]) -> tuple[DataBackup, str]:
+        """Return the oldest backup among those that have filled the volumes, and `DataRestored.found`."""
+        deployment = facts.deployment
+        volumes = self._cache.snapshot(self._tables.volumes).items()
+        since = self._cache.snapshot(self._tables.scale)[deployment.lower(), service].value.at
+        unchanged = {key[1] for key, one in volumes if key[0] == deployment.lower() and one.value.replaced_at < since}
+        offers = {mount: facts.offers[mount] for mount in spared - unchanged if mount in facts.offers}
+        oldest = min(offers.values(), key=lambda offer: offer.rank, default=None)
+        if oldest is None or any(self._has_other_backup(deployment, *pair) for pair in offers.items()):
+            now = self._restores.parts.clock.now()
+            none = DataBackup(id="", deployment=deployment, service=service, method="files", made_at=now)
+            mounts = map(name_mount, self._restores.find_service(deployment, service).volumes)
+            return none, UNSAVED_VOLUMES if facts.offers.keys().isdisjoint(mounts) else PRESENT_FILES
+        if isinstance(oldest.source, DataBackup):
+            return oldest.source, ""
+        at = oldest.source.span.until
+        return DataBackup(id="", deployment=deployment, service=oldest.spec.name, method="postgres", made_at=at), ""
+
+    def _has_other_backup(self, deployment: str, mount: str, offer: Offer) -> bool:
+        """Return whether an operator has restored another backup into a volume than the offered one."""
+        key = deployment.lower(), mount
+        records = (stored.value for stored in self._cache.snapshot(self._tables.data_restores).values())
+        restores = (one for one in records if any(exchange.volume[:2] == key for exchange in one.exchanges))
+        last = max((one for one in restores if not one.is_loading), key=lambda one: one.at, default=None)
+        return last is not None and isinstance(offer.source, DataBackup) and last.backup != offer.source.id
 
     def _with_earlier_data(self, restored: DataRestored, service: str) -> DataRestored:
-        own, others = self._read_holdings(restored.backup.deployment, service)
+        holdings = dict(self._facts.read(restored.backup.deployment, service=service).holdings)
+        own = holdings.pop(service)
         return msgspec.structs.replace(
             restored,
             earlier_data=find_earlier_data(own, restored.backup) if restored.backup.service == service else "",
-            earlier_commands=advise_earlier_data(own, others, restored.backup),
+            earlier_commands=advise_earlier_data(own, list(holdings.values()), restored.backup),
         )
-
-    async def _restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
-        return self._with_earlier_data(await self._copies.restores.restore_from(deployment, service, request), service)
-
-    def _read_holdings(
-        self, deployment: str, service: str, targets: Sequence[str] | None = None
-    ) -> tuple[Holdings, Sequence[Holdings]]:
-        """Return what the targets have of the service, and of the deployment's other services. The service's own
-        backups at a removed target count, because its restore names that target."""
-        parts = self._copies.restores.parts
-        deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
-        others = [name for name in deployed.spec.services if name != service] if deployed is not None else []
-        own, *rest = read_holdings(self._backups, deployment, [service, *others], targets)
-        if not is_waiting(parts.cache, parts.tables, deployment, service):
-            own = own.only(self._backups.holdings(deployment, service).sources)
-        return own, rest
 
     async def _refuse_strangers(self, name: str) -> None:
         """A state from a file may be older than a recovery, whose server has the newer data."""
@@ -161,7 +198,3 @@ class Recoveries:
         if errors and not (is_reader or holdings.at_targets(readable).sources):
             raise errors[0]
         return readable
-
-
-def _name_backup(request: DataRestoreRequest, backup: DataBackup) -> DataRestoreRequest:
-    return msgspec.structs.replace(request, source=f"{backup.deployment}/{backup.service}", backup=backup.id)

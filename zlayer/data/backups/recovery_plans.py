@@ -18,7 +18,7 @@ from zlayer.data.backups.recovery_plan_core import (
     plan_recovery,
 )
 from zlayer.data.backups.restore_choice_core import advise_offer
-from zlayer.data.backups.restored_starts import read_offers
+from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
@@ -51,6 +51,7 @@ class RecoveryPlans:
     ) -> None:
         self._tables, self._cache, self._missing = tables, cache, missing
         self._backups, self._later_backups, self._continuous = backups, later_backups, continuous
+        self._facts = FactReader(tables, cache, backups)
 
     async def plan(self, is_visible: Callable[[str], bool]) -> RecoveryPlan:
         """Return the plan for the visible deployments. Reads the targets of those that lack data."""
@@ -174,7 +175,7 @@ class RecoveryPlans:
         return cache.memoize("lost volumes", (tables.volumes, tables.stats), index)
 
     def _read_offers(self, spec: Deployment) -> Mapping[str, Offer]:
-        return read_offers(self._backups, spec)
+        return self._facts.read(spec.name).offers
 
     async def _read_targets(self, deployment: str) -> bool:
         """Add the backups that the restored state does not know. Return whether all targets were read."""

@@ -1,0 +1,200 @@
+"""Decides what the restore of one service does. The plan of a recovery shows the result, and the route executes it.
+
+Pure. `recovery_plan_core.choose_offers` has chosen the best backup of each volume. That may be another service's, so a
+service that waits for its data can need several restores before it starts.
+"""
+
+from collections.abc import Mapping, Sequence, Set
+from functools import cached_property
+from typing import NamedTuple
+
+import msgspec
+
+from zlayer.data.backups.recovery_core import Holdings, Source, choose_restore, find_emptied_at
+from zlayer.data.backups.recovery_plan_core import Offer, choose_offers, choose_own_source, list_written, name_mount
+from zlayer.data.backups.restore_choice_core import choose_by_volume
+from zlayer.errors import ConflictError, ZlayerError
+from zlayer.model.deployment import Service
+from zlayer.model.storage.data import DataBackup, DataRestoreRequest
+from zlayer.model.storage.host_folders import SLASH
+from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
+from zlayer.model.storage.recovery_plans import RestoreChoice
+from zlayer.model.storage.volumes import VolumeKey, has_replica
+
+RECOVER = DataRestoreRequest(is_beside=False)  # what `zlayer restore --all` asks for each service
+
+
+class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+    """The volumes and backups of one deployment. A mount is the second part of a volume's key; see `name_mount`."""
+
+    deployment: str
+    holdings: Mapping[str, Holdings]  # by service: what the targets that can be read have
+    listed: Mapping[str, Sequence[Source]]  # by service: the sources at all targets, also at removed ones
+    waiting: Set[str]  # the services that are stopped until they have their data
+    recorded: Set[VolumeKey]  # the volumes that exist
+    missing: Set[VolumeKey]  # those that are marked
+    emptied: Set[VolumeKey] = frozenset()  # those of `select_intact` that have no files
+
+    @cached_property
+    def offers(self) -> Mapping[str, Offer]:
+        """The best backup of each mount."""
+        return choose_offers(self.holdings.values())
+
+    @cached_property
+    def missing_mounts(self) -> Set[str]:
+        """The mounts that lack their data, or that of one replica."""
+        return {key[1] for key in self.missing}
+
+
+class Fill(NamedTuple):
+    """Restore a backup of files into some mounts of the offer's service, and leave that service stopped."""
+
+    offer: Offer
+    backup: DataBackup
+    mounts: Set[str]
+
+
+class RestoreActions(msgspec.Struct, frozen=True, kw_only=True):
+    """First the `fills`. Then the service is refused, or only started, or gets its `source` and starts."""
+
+    fills: Sequence[Fill] = ()
+    refusal: ZlayerError | None = None
+    only_starts: bool = False
+    source: Source | None = None  # None: what the request names
+    spared: Set[str] = frozenset()  # the mounts that `source` must leave alone
+
+
+def is_open(request: DataRestoreRequest) -> bool:
+    """Return whether the request leaves the choice of the backup to zlayer."""
+    return request.at is None and not (request.backup or request.source)
+
+
+def plan_restore(facts: DataFacts, service: str, request: DataRestoreRequest) -> RestoreActions:
+    """Return the actions for a request. `facts.holdings` must have the service."""
+    own = facts.holdings[service]
+    if service not in facts.waiting or own.spec is None:
+        return _plan_for_running(facts, service, request) if is_open(request) else RestoreActions()
+    if request.is_beside or request.replica:
+        return RestoreActions(source=choose_own_source(own) if is_open(request) else None)
+    return _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
+
+
+def describe_choice(facts: DataFacts, service: str) -> RestoreChoice:
+    """Return what a restore of this service alone takes if it names no backup. The own backups of a service with data
+    count also at a removed target, because its restore names that target."""
+    own, is_waiting = facts.holdings[service], service in facts.waiting
+    if not is_waiting:
+        own = own.only(facts.listed[service])
+    others = [holdings for name, holdings in facts.holdings.items() if name != service]
+    return choose_by_volume(facts.deployment, own, others, is_waiting=is_waiting)
+
+
+def select_intact(facts: DataFacts, service: str) -> Set[VolumeKey]:
+    """Return the volumes without a mark that the recovery of a database would replace, together with a missing one."""
+    own = choose_offers([facts.holdings[service]])
+    if not any(offer.is_database for offer in own.values()) or facts.missing_mounts.isdisjoint(own):
+        return set()
+    named = {mount for mount in own.keys() - facts.missing_mounts if not mount.startswith(SLASH)}
+    return {key for key in facts.recorded if key[1] in named and not has_replica(key)}
+
+
+def list_unfilled(facts: DataFacts, spec: Service) -> Sequence[VolumeKey]:
+    """Return the missing volumes that a further restore would fill. They keep a restored service from starting."""
+    return [
+        key
+        for key in select_mounted(spec, facts.missing)
+        if (offer := facts.offers.get(key[1])) is not None
+        # A moment or an old dump lists no volumes. The service's own restore has taken all that it has
+        if offer.names(key) or (offer.spec.name != spec.name and offer.may_have(key))
+    ]
+
+
+def _plan_for_running(facts: DataFacts, service: str, request: DataRestoreRequest) -> RestoreActions:
+    if not request.is_beside:
+        choice = describe_choice(facts, service)
+        if choice.problem:
+            return _refuse(f"{facts.deployment}/{service} was not restored", choice.problem, choice.fix)
+        if choice.backup is not None:
+            return RestoreActions(source=choice.backup)
+    readable = facts.holdings[service]
+    listed = readable.only(facts.listed[service])
+    return RestoreActions(source=choose_restore(readable if find_emptied_at(listed) else listed))
+
+
+def _plan_for_waiting(facts: DataFacts, spec: Service, *, is_chosen: bool) -> RestoreActions:
+    """`is_chosen`: by zlayer. A backup that the user has named is restored whole, and so is that of a database."""
+    name, own = f"{facts.deployment}/{spec.name}", choose_offers([facts.holdings[spec.name]])
+    is_database = any(offer.is_database for offer in own.values())
+    whole: Set[str] = set()
+    if is_database and not (is_chosen and facts.missing_mounts.isdisjoint(own)):
+        whole = own.keys()
+    elif not is_chosen:
+        whole = list_written(spec).keys()
+    if is_chosen and (with_files := select_intact(facts, spec.name) - facts.emptied):
+        return _refuse(
+            f"{name} was not restored: {describe_mount(min(with_files))} has files, which may be newer",
+            "the volumes of a database only fit together with those of the same backup",
+            f"to replace all of them: zlayer restore {name}; to keep them: zlayer start {name}",
+        )
+
+    fills: list[Fill] = []
+    spared: set[str] = set()
+    for mount in (mount for mount in _list_mounts(spec) if mount not in whole):
+        offer, is_missing = facts.offers.get(mount), mount in facts.missing_mounts
+        is_own = offer is not None and _is_own(offer, spec)
+        if is_own and mount.startswith(SLASH):
+            continue  # the restore leaves the files of a bind mount alone, and reports that
+        if is_missing and (offer is None or is_own):
+            continue
+        spared.add(mount)
+        if offer is None or not is_missing:
+            continue
+        if isinstance(offer.source, DataBackup) and not offer.is_database:
+            if all(fill.offer != offer for fill in fills):
+                same = {one for one in facts.missing_mounts - whole if facts.offers.get(one) == offer}
+                fills.append(Fill(offer, offer.source, same))
+        elif not is_database and offer.spec.name in facts.waiting:
+            database = f"{facts.deployment}/{offer.spec.name}"
+            why = f"it shares a volume with the database {database}, which still waits for its data"
+            return _refuse(f"{name} was not restored", why, f"zlayer restore {database}, and then repeat this")
+
+    if not is_chosen:
+        return RestoreActions(fills=fills, spared=spared)
+    if _is_complete(facts, spec, own.keys(), spared):
+        return RestoreActions(fills=fills, spared=spared, only_starts=True)
+    source = _find_inherited(own) or choose_own_source(facts.holdings[spec.name])
+    return RestoreActions(fills=fills, spared=spared, source=source)
+
+
+def _is_complete(facts: DataFacts, spec: Service, saved: Set[str], spared: Set[str]) -> bool:
+    """Return whether the service's own backups, which have the `saved` mounts, add nothing to the `spared` ones."""
+    recorded = {key[1] for key in facts.recorded}
+    if any(volume.name in saved - recorded for volume in spec.volumes):
+        return False  # the volume was removed, and would start empty
+    # A service that only reads would be useless without any of its volumes
+    needed = saved or recorded.intersection(list_written(spec) or _list_mounts(spec))
+    if not needed:
+        return all(key[1] in spared for key in select_mounted(spec, facts.missing))
+    return needed <= spared
+
+
+def _find_inherited(own: Mapping[str, Offer]) -> DataBackup | None:
+    """Return a database's backup if it was made under another name of the service."""
+    offer = max(own.values(), key=lambda one: one.rank, default=None)
+    if offer is not None and offer.is_database and offer.is_inherited and isinstance(offer.source, DataBackup):
+        return offer.source
+    return None
+
+
+def _is_own(offer: Offer, spec: Service) -> bool:
+    """Return whether the service's own restore takes this source."""
+    is_maker = offer.spec.name == spec.name and not offer.is_inherited
+    return is_maker and (offer.is_latest or offer.is_database)
+
+
+def _list_mounts(spec: Service) -> Sequence[str]:
+    return [name_mount(volume) for volume in spec.volumes if volume.name or volume.host]
+
+
+def _refuse(what: str, why: str, fix: str) -> RestoreActions:
+    return RestoreActions(refusal=ConflictError(what, why=why, fix=fix))
