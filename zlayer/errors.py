@@ -257,6 +257,7 @@ class DataBackupError(ZlayerError):
 
     code = "data-backup"
     temporary = True
+    outcome = ""  # see `Problem.outcome`
 
 
 class BackupTargetError(DataBackupError):

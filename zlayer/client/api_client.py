@@ -55,6 +55,7 @@ class ApiError(ZlayerError):
         self.problem_type = body.get("type", "")  # urn:zlayer:problem:CODE
         self.details: list[str] = body.get("details") or []
         self.alternatives: list[str] | None = body.get("alternatives")
+        self.outcome: str = body.get("outcome", "")
         self.is_unknown_name = status == http.HTTPStatus.NOT_FOUND and body.get("type") not in UNKNOWN_ROUTE_TYPES
         if body.get("type") in UNKNOWN_ROUTE_TYPES:  # the API's own message is for people who write programs
             body = {

@@ -194,6 +194,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
     copies = MomentCopies(restores, backups, continuous)
     moments, listings = MomentRestores(copies, parts.images), TargetListings(tables, cache, backups, clock, nodes)
     later_backups = LaterBackups(tables, cache, backups, parts.clock, parts.later_backups_mark)
+    recoveries = Recoveries(copies, moments, listings)
     return Data(
         volumes=volumes,
         moves=moves,
@@ -212,8 +213,8 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         uploads=uploads,
         continuous=continuous,
         listings=listings,
-        recoveries=Recoveries(copies, moments, listings),
-        recovery_plans=RecoveryPlans(tables, cache, backups, later_backups, continuous, restores.missing),
+        recoveries=recoveries,
+        recovery_plans=RecoveryPlans(tables, cache, backups, later_backups, continuous, restores, recoveries),
         moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
         folder_losses=FolderLosses(tables, cache, parts.images),
         sqlite=SqliteLosses(tables, cache, nodes),

@@ -33,6 +33,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     details: list[str] | None = None  # one line per mistake
     request_id: str = ""
     alternatives: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # of an unconfirmed loss: how to avoid it
+    outcome: str | msgspec.UnsetType = msgspec.UNSET  # "not-running": a restore is complete, but for the start
 
 
 class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

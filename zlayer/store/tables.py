@@ -73,7 +73,7 @@ from zlayer.model.storage.major_upgrades import UpgradeRecord
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import ClaimRecord, VolumeRecord
+from zlayer.model.storage.volumes import ClaimRecord, FoundRecord, VolumeRecord
 from zlayer.model.storage.written_data import WrittenRecord
 from zlayer.model.trace import TraceCursor
 from zlayer.store.protocol import Put, Store
@@ -165,6 +165,7 @@ class Tables:
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
         self.volume_claims = Records(store, "data/claims", ClaimRecord)
+        self.volume_found = Records(store, "data/found", FoundRecord)
         self.volume_formers = Records(store, "data/formers", FormerRecord)
         self.image_uploads = Records(store, "images/uploads", UploadsRecord)
         self.image_updates = Records(store, "images/updates", UpdatesRecord)
@@ -242,6 +243,7 @@ class Tables:
             self.standbys,
             self.volume_copies,
             self.volume_claims,
+            self.volume_found,
             self.volume_formers,
             self.notice_targets,
             self.notice_problems,

@@ -15,7 +15,7 @@ WITHOUT_DATA = {
     "a fresh clone": (".gitkeep", "images/.gitignore"),
 }
 COPIED = "a file that was copied by hand"
-COPIED_ROW = -1
+COPIED_ROW = 1  # no step writes it
 
 
 def prepare_folder(machine: Machine, key: tuple[str, ...], state: str) -> None:

@@ -9,6 +9,8 @@
 7. Each service keeps the backups that its own `keep` names.
 8. No command and no advice starts a service without the data that a backup has; see `hurry.py`.
 9. `restore --all` exits with 0 only if all data is back, also during an outage of the targets or of a disk.
+10. If it exits with 0, each volume has the source that the plan has named. A folder with files keeps them, and the plan
+    and the last lines name the command that restores its backup. See `plans.py`, and `disks.py` for the new machine.
 """
 
 import asyncio
@@ -20,12 +22,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import click
 import msgspec
 
 from histories.recovery.apps import PARTS, WHOLE_APP, read_files
 from histories.recovery.buckets import Buckets, Repository
-from histories.recovery.disks import draw_folders
+from histories.recovery.disks import COPIED, COPIED_ROW, draw_folders
 from histories.recovery.machine import WRITERS, Machine
+from histories.recovery.plans import list_kept
 from histories.recovery.site import Site, simulated_programs
 from histories.recovery.story import (
     CATCH_UP_S,
@@ -118,7 +122,7 @@ def simulate(history: History) -> tuple[str, Sequence[str]]:
             for number, loss in enumerate(run(_play(history, buckets, Path(folder), done))):
                 when, buckets.repositories = f"1: a loss {loss.when}: ", loss.repositories
                 run(_recover(loss, buckets, Path(folder, f"loss-{number}"), chance))
-    except (ViolationError, ZlayerError) as exc:
+    except (ViolationError, ZlayerError, click.UsageError) as exc:
         return "\n".join((f"{when}{exc}", *crashes.found[:1])), done
     finally:
         logger.removeHandler(crashes)
@@ -232,7 +236,7 @@ def _list_losses(story: Story, when: str, rows: set[int]) -> Iterator[Loss]:
 async def _recover(loss: Loss, buckets: Buckets, folder: Path, chance: random.Random) -> None:
     asyncio.get_running_loop()._now = loss.loop_s + 60.0
     site = Site(buckets, Machine(SERVER, folder))
-    draw_folders(site.machine, {DATA, *loss.files}, chance, may_copy=False)
+    states = draw_folders(site.machine, {DATA, *loss.files}, chance, may_copy=True)
     try:
         await site.restore_state(loss.address, loss.key)
         require(not loss.is_reported, "the recovery has guessed at a fork")
@@ -242,7 +246,18 @@ async def _recover(loss: Loss, buckets: Buckets, folder: Path, chance: random.Ra
         require(loss.branch and f"--at {loss.branch}" in advice, str(exc))
         await site.restore_state(loss.address, loss.key, loss.branch)
     await site.start()
-    await restore_all(site)
+    await asyncio.sleep(chance.choice((0.0, 2 * CATCH_UP_S)))  # in which the new server backs up the copied files
+    was_on_worker = site.control.data.volumes.node_of(DATA) != SERVER
+    kept = list_kept(printed := await restore_all(site))
+    copied = {key for key in states if states[key] == COPIED}
+    if was_on_worker and DATA in copied:  # the files are a former copy
+        require("node-1 has other data of volume shop/data" in printed, f"10: it does not name the files: {printed}")
+        copied.remove(DATA)
+    require(kept.keys() == copied, f"10: {states}, but it names {kept}")
+    for key, command in kept.items():
+        require(site.machine.folders[key, ""].rows == {COPIED_ROW}, "10: the recovery has overwritten files")
+        await site.control.run(command)
+    require(not kept or not list_kept(await restore_all(site)), "10: a restored backup still counts as unused")
     rows = await read_rows(site)
     require(loss.least <= rows <= loss.most, f"{len(loss.least - rows)} rows missing, {len(rows - loss.most)} wrong")
     require(read_files(site) == loss.files, "the app has other files")

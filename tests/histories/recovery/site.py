@@ -16,6 +16,7 @@ import pytest
 from histories.memory_store import MemoryStore, Records
 from histories.recovery.buckets import Buckets, Process
 from histories.recovery.machine import Database, DumpSave, Machine
+from histories.recovery.plans import check_plan, read_contents
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
 from histories.simulated_server import DATA, SERVER, Server
@@ -96,7 +97,8 @@ def simulated_programs(buckets: Buckets) -> Iterator[None]:
 class Control(Server):
     """One run of `zlayer serve`, with the loops that back up, list and expire."""
 
-    def __init__(self, records: Records, cache: WatchCache, nodes: dict[str, Machine]) -> None:
+    def __init__(self, records: Records, cache: WatchCache, nodes: dict[str, Machine], buckets: Buckets) -> None:
+        self._buckets = buckets
         self._nodes, self._cache, own = nodes, cache, nodes[SERVER]
         self._store = store = MemoryStore(records)
         self._clock = clock = own.clock
@@ -132,6 +134,12 @@ class Control(Server):
         if line.startswith("restore shop/") and not line.endswith("--undo"):
             return await Terminal(self.deps).restore(line.split()[1:])
         return await super().run(line)
+
+    async def _restore_all(self) -> str:
+        before = read_contents(self._nodes.values())
+        printed = await super()._restore_all()
+        check_plan(printed, self._buckets, before, read_contents(self._nodes.values()))
+        return printed
 
     async def call(self, route: str, *arguments: object) -> Any:
         """Call a function of the API."""
@@ -181,7 +189,7 @@ class Site(SimulatedWorld):
         self._tasks = [asyncio.create_task(self._cache.run())]
         await self._cache.reached(await self._store.revision())
         await self.join(self.machine)
-        self._server = self.control = Control(self._records, self._cache, self._nodes)
+        self._server = self.control = Control(self._records, self._cache, self._nodes, self._buckets)
 
     async def join(self, machine: Machine) -> None:
         name, sizes = machine.name, {"cpu_millicores": 4000, "memory_bytes": 2**34}

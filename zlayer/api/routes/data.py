@@ -85,15 +85,18 @@ async def remove_target(name: FromPath[str], deps: Deps, request: Caller) -> Non
     responses=problems(404),
     opt={"role": "reader", "scope": "deployment"},
 )
-async def list_data_backups(deployment: FromPath[str], service: FromPath[str], deps: Deps) -> list[DataBackup]:
+async def list_data_backups(
+    deployment: FromPath[str], service: FromPath[str], deps: Deps, including: FromQuery[str] = ""
+) -> list[DataBackup]:
     """List the backups of a service's data, the newest first. Incomplete backups are never listed.
 
-    While a service runs without its earlier data, the automatic backup of its emptied volume is left out.
+    While a service runs without its earlier data, the automatic backup of its emptied volume is left out, unless
+    `including` is its ID.
     """
     emptied_at = deps.data.continuous.find(deployment, service).emptied_at if deps.data.continuous else 0.0
     # Clients of earlier releases restore the newest listed backup
     listed = deps.data.backups.list(deployment, service)
-    return [one for one in listed if not (one.is_initial and 0 < emptied_at <= one.made_at)]
+    return [one for one in listed if one.id == including or not (one.is_initial and 0 < emptied_at <= one.made_at)]
 
 
 @get(
@@ -160,6 +163,7 @@ async def remove_data_backups(
 async def plan_recovery(deps: Deps, request: Caller) -> RecoveryPlan:
     """Plan `zlayer restore --all`: the source of each volume whose data is missing, and the order of the services.
 
+    `kept` lists the volumes and bind mounts that stay as the recovery has found them, although they have a backup.
     The targets are read, and the volumes are checked for files. No data is changed.
     """
     if deps.data.recovery_plans is None:
@@ -263,7 +267,8 @@ async def restore_data(
 
     With `at`, a PostgreSQL with a continuous backup gets its commits up to that moment; if no target has it, 404 names
     the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup;
-    volumes that have files keep them. Any other service gets what `restore/choice` shows.
+    volumes that have files keep them. Any other service gets what `restore/choice` shows. With `planned`, 409 if a
+    volume would get another backup than `recovery-plan` has named, or has got files since.
     """
     _check_moment(data.at, data.backup or data.source)
     if not data.is_beside and (record := deps.admission.find_record(deployment.lower())) is not None:

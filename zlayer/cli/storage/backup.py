@@ -393,6 +393,9 @@ def _restore(
         click.echo(f"not restored, because it exists here: {Path(config.config_dir, name)}")
     for name in restored.services_without_data:
         click.echo(_missing_volumes_text(name, stopped=stopped))
+    for name in restored.with_other_files:
+        text = f"{name} has files already, and keeps them. Once the node runs, this names its backup"
+        click.echo(printable(f"warning: {text}: zlayer restore --all"), err=True)
     for line in _steps_on_other_nodes(restored.servers, restored.workers):
         click.echo(line)
     if restored.doubt:

@@ -403,13 +403,14 @@ def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, f
 def _list_for_restore(client: ApiClient, name: str, at: str, *, is_empty: bool = False) -> Sequence[DataBackup]:
     """Return the service's backups. The node first looks at its targets if it has not done so since its state was
     restored, if there is no backup, if there is none with the ID `at`, or if the service `is_empty`."""
-    backups = client.get(_path(name, "backups"), list[DataBackup])
+    path = _path(name, f"backups?including={at}" if _ID.fullmatch(at) else "backups")
+    backups = client.get(path, list[DataBackup])
     if any(backup.id == at for backup in backups):
         return backups
     if_unread = bool(backups) and not (_ID.fullmatch(at) or is_empty)
     if why := _search_targets(client, parse_target(name).deployment, if_unread=if_unread):
         click.echo(f"warning: a target may have newer backups of {name}: {printable(why)}", err=True)
-    return client.get(_path(name, "backups"), list[DataBackup])
+    return client.get(path, list[DataBackup])
 
 
 def _search_targets(client: ApiClient, deployment: str, *, if_unread: bool) -> str:

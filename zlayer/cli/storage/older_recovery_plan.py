@@ -1,4 +1,5 @@
-"""Makes the plan of `zlayer restore --all` for a server before 0.6.0, which has no route for that."""
+"""`zlayer restore --all` with older servers. One before 0.6.0 has no route for the plan, and one before 0.7.0 names the
+outcome of a restore only in its messages."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
@@ -10,6 +11,14 @@ from zlayer.cli.storage.data_backup import find_waiting
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.config import SpecLimits
 from zlayer.model.previews import PREVIEW
+from zlayer.model.storage.data import (
+    NOT_RUNNING,
+    NOT_RUNNING_YET,
+    PRESENT_FILES,
+    UNSAVED_VOLUMES,
+    DataRestored,
+    Outcome,
+)
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.missing_data_core import select_waiting
 from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep, order_services, refuse_silent
@@ -49,6 +58,18 @@ def plan_for_older_server(client: ApiClient) -> RecoveryPlan:
                 warnings.append(f"a target may have newer backups of {listed.name}: it cannot be read")
             steps += _plan_deployment(client, listed.name, waiting, own)
     return RecoveryPlan(steps=tuple(steps), warnings=tuple(warnings))
+
+
+def read_outcome(restored: DataRestored) -> Outcome:
+    """Return the outcome of a restore whose answer names none."""
+    if restored.found == PRESENT_FILES:
+        return "kept"
+    return "unsaved" if restored.found == UNSAVED_VOLUMES else "restored"
+
+
+def read_error_outcome(error: ApiError) -> str:
+    """Return the outcome of an error that names none."""
+    return NOT_RUNNING if NOT_RUNNING_YET in str(error) else ""
 
 
 def _plan_deployment(

@@ -12,13 +12,18 @@ from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
 from zlayer.cli.status.standbys import read_standbys
 from zlayer.cli.storage.data_backup import find_waiting
-from zlayer.cli.storage.older_recovery_plan import SILENT_STATES, plan_for_older_server
+from zlayer.cli.storage.older_recovery_plan import (
+    SILENT_STATES,
+    plan_for_older_server,
+    read_error_outcome,
+    read_outcome,
+)
 from zlayer.cli.storage.restore_choice import print_emptied, print_later_releases
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
-from zlayer.model.storage.data import NOT_RUNNING_YET, PRESENT_FILES, UNSAVED_VOLUMES, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import NOT_RUNNING, PRESENT_FILES, UNSAVED_VOLUMES, DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep
@@ -44,7 +49,7 @@ def restore_all(client: ApiClient) -> bool:
     for number, step in enumerate(steps, start=1):
         name = f"{step.deployment}/{step.service}"
         try:
-            started[name] = _do_step(client, step, f"{number} of {len(steps)}", failed)
+            started[name] = _do_step(client, step, f"{number} of {len(steps)}", failed, is_announced=bool(plan.kept))
         except (ApiError, ConflictError) as exc:
             failed.append(step)
             click.echo(f"{name}: {exc}", err=True)
@@ -58,6 +63,7 @@ def restore_all(client: ApiClient) -> bool:
         else:
             click.echo(f"{name} runs with {data}")
     _print_other_data(client)
+    _print_kept(plan)
     return are_ready
 
 
@@ -79,11 +85,25 @@ def _print_plan(plan: RecoveryPlan) -> None:
     for volume in dict.fromkeys(volume for step in plan.steps for volume in step.volumes):
         source = f"from {volume.origin}" if volume.origin else "has no backup or copy"
         click.echo(printable(f"plan: {volume.name} {source}"), err=True)
+    for kept in plan.kept:
+        text = f"{kept.name} {kept.state}, and does not get {kept.origin}. To restore that: {kept.command}"
+        click.echo(printable(f"plan: {text}"), err=True)
+    for step in plan.steps:
+        if step.action == "restore" and step.problem:
+            click.echo(printable(f"plan: {step.problem}. The service stays stopped"), err=True)
 
 
-def _do_step(client: ApiClient, step: RecoveryStep, progress: str, failed: Sequence[RecoveryStep]) -> str:
-    """Give a service its data, and return a description of that data. `failed`: earlier steps. Raises ApiError,
-    ConflictError."""
+def _print_kept(plan: RecoveryPlan) -> None:
+    for kept in plan.kept:
+        text = f"{kept.name} {kept.state}, so {kept.origin} was not restored into it"
+        click.echo(f"warning: {printable(text)}\n  to restore it: {printable(kept.command)}", err=True)
+
+
+def _do_step(
+    client: ApiClient, step: RecoveryStep, progress: str, failed: Sequence[RecoveryStep], *, is_announced: bool
+) -> str:
+    """Give a service its data, and return a description of that data. `failed`: earlier steps. `is_announced`: the
+    plan names the volumes that keep their files. Raises ApiError, ConflictError."""
     deployment, service = step.deployment, step.service
     if step.action == "refuse":
         raise ConflictError(f"it is not restored: {step.problem}", fix=step.fix)
@@ -99,7 +119,7 @@ def _do_step(client: ApiClient, step: RecoveryStep, progress: str, failed: Seque
         client.raw("POST", service_path(deployment, service, "/start"), body={})
         return "the restored volumes of other services"
     click.echo(f"restoring {deployment}/{service} ({progress})", err=True)
-    return _restore_service(client, deployment, service)
+    return _restore_service(client, step, is_announced=is_announced)
 
 
 def _prepare_restore(client: ApiClient, step: RecoveryStep) -> None:
@@ -154,7 +174,8 @@ def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
     while standby := next((one for one in read_standbys(client) if one.service == name), None):
         if not standby.is_heir and standby.state not in TAKING_OVER:
             return service not in find_waiting(client, deployment)
-        if time.monotonic() - started_at >= (CONFIRMED_S if CONFIRM in standby.fix else TAKEOVER_S):
+        waited_s = time.monotonic() - started_at
+        if waited_s >= TAKEOVER_S or (waited_s >= CONFIRMED_S and _needs_operator(client, standby.node)):
             raise ConflictError(
                 f"it is not restored: its standby on {standby.node} may have newer data than the backup",
                 fix=f"{standby.fix or 'zlayer status'}; to use the backup instead: zlayer restore {name}",
@@ -163,22 +184,38 @@ def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
     return False
 
 
-def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
-    """Restore the newest backup, and return a description of its data. Raises ApiError."""
-    path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
+def _needs_operator(client: ApiClient, node: str) -> bool:
+    """Return whether a node is silent, or waits for its confirmation."""
+    if any(one.name == node and one.state in (*SILENT_STATES, "behind") for one in client.nodes()):
+        return True
+    views = client.get("/api/v1/volumes?usage=true", list[VolumeView])
+    return any(view.node == node and view.problem == UNCONFIRMED for view in views)
+
+
+def _restore_service(client: ApiClient, step: RecoveryStep, *, is_announced: bool) -> str:
+    """Restore what the plan names, and return a description of that data. Raises ApiError."""
+    deployment, name = step.deployment, step.service
+    planned = {volume.name: volume.backup for volume in step.volumes if volume.backup}
+    path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False, planned=planned)
     try:
         restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
     except ApiError as exc:
-        if NOT_RUNNING_YET not in str(exc):
+        if (exc.outcome or read_error_outcome(exc)) != NOT_RUNNING:
             raise
         return "the data of its backup"  # it may need a service that is restored later
-    if restored.found == PRESENT_FILES:
-        advice = f"to replace them by a backup: zlayer restore {deployment}/{name}"
-        click.echo(f"warning: {deployment}/{name} was not restored, because its volumes have files; {advice}", err=True)
+    outcome = restored.outcome or read_outcome(restored)
+    if outcome == "kept":
+        text = f"{deployment}/{name} was not restored, because its volumes have files"
+        if not is_announced:  # else the last lines name the backup, and a newer one may have these files by then
+            text += f"; to replace them by a backup: zlayer restore {deployment}/{name}"
+        click.echo(f"warning: {text}", err=True)
         return PRESENT_FILES
-    if restored.found == UNSAVED_VOLUMES:
+    if outcome == "unsaved":
         click.echo(f"warning: {deployment}/{name} was not restored, because no backup has its volumes", err=True)
         return UNSAVED_VOLUMES
+    if restored.former_files:
+        folders = printable(", ".join(restored.former_files))
+        click.echo(f"{deployment}/{name}: the entries that were in the way have moved to {folders}", err=True)
     print_later_releases(restored)
     print_emptied(restored)
     if restored.unchanged_folders:

@@ -16,7 +16,7 @@ from zlayer.model.storage.missing_data_core import (
     waiting_scale,
     waits_for_data,
 )
-from zlayer.model.storage.volumes import MissingMark, VolumeKey, VolumeRecord
+from zlayer.model.storage.volumes import FoundRecord, MissingMark, VolumeKey, VolumeRecord
 from zlayer.store import Compare, Operation, Tables, WatchCache, service_key
 
 START = "zlayer start"  # the reason that a started service records
@@ -80,6 +80,16 @@ class MissingWrites:
             self.writes.append(volumes.op_delete(key))
         else:
             self.writes.append(volumes.op_put(key, msgspec.structs.replace(stored.value, missing=None)))
+
+    def note_found(self, key: VolumeKey) -> None:
+        """Record that a marked volume has got files by other means than a restore."""
+        if key in list_missing(self._cache, self._tables, self._deployment):
+            self.writes.append(self._tables.volume_found.op_put(key, FoundRecord(at=self._now)))
+
+    def forget_found(self, key: VolumeKey) -> None:
+        """Record that a restore has filled the volume."""
+        if self._cache.find(self._tables.volume_found, *key).value is not None:
+            self.writes.append(self._tables.volume_found.op_delete(key))
 
     def list_waiting(self, key: VolumeKey) -> list[str]:
         """Return DEPLOYMENT/SERVICE of the services that mount a volume, and are stopped until they have their data."""

@@ -10,6 +10,7 @@ import msgspec
 
 from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record
 from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
+from zlayer.data.backups.restored_starts import not_running_error
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import FormerCopies, RunningTime, read_original
 from zlayer.data.volumes.running_services import Expected
@@ -26,7 +27,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import NOT_RUNNING_YET, ExchangedVolume, RestoreRecord, restored_name
+from zlayer.model.storage.data import ExchangedVolume, RestoreRecord, restored_name
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL
@@ -165,11 +166,7 @@ class DataExchanges:
         if not record.keeps_stopped:
             self._parts.starts.check_started(deployment, spec.name, record.backup)
         if switch.problem:
-            raise DataBackupError(
-                f"{name} has the data of {record.backup}, {NOT_RUNNING_YET}",
-                why=switch.problem,
-                fix=f"zlayer why {name}",
-            )
+            raise not_running_error(name, record.backup, switch.problem, f"zlayer why {name}")
         check_restored_passwords(name, record.backup, switch.refused)
         return switch.ready_at - started_at
 

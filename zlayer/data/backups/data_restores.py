@@ -33,6 +33,7 @@ from zlayer.data.backups.other_source_core import check_receiver
 from zlayer.data.backups.proof_core import Verdict, describe_failure
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.recovery_core import choose_recovery, choose_restore
+from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.backups.restored_starts import RestoredStarts
@@ -109,6 +110,7 @@ class DataRestores:
         self._copies = RestoredCopies(tables, cache, backups, clock, nodes, services, volumes)
         self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
         self.missing = MissingData(tables, cache, clock, nodes, self._loads.find_service_node)
+        self.facts = FactReader(tables, cache, backups, clock)
         switch_parts = RestoreSwitchParts(
             tables=tables,
             cache=cache,
@@ -117,7 +119,7 @@ class DataRestores:
             volumes=volumes,
             services=services,
             copies=self._copies,
-            starts=RestoredStarts(tables, cache, backups, services, self.missing),
+            starts=RestoredStarts(tables, cache, self.facts, services, self.missing),
             restore_passwords=self._restore_passwords,
         )
         self._exchanges = DataExchanges(switch_parts, server)

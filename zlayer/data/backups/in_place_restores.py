@@ -12,6 +12,7 @@ from pathlib import PurePosixPath
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.control.admission.missing_data import list_missing
 from zlayer.data.backups.backup_loads import BackupLoads
 from zlayer.data.backups.data_core import (
     find_later_jobs,
@@ -101,6 +102,7 @@ class InPlaceRestore:
             for key in self._folder_ends
         }
         self._folders = FolderRestore(parts.nodes, parts.volumes, homes)
+        self._forbidden: set[VolumeKey] = set()  # host folders that stay missing until their node allows them
 
     async def spare_intact_replicas(self) -> None:
         """Leave out the own volumes of each replica that has lost none of them. Raises UnreachableError."""
@@ -115,24 +117,31 @@ class InPlaceRestore:
             self._deployment, self._spec.name, [*self._present, *self._folder_ends]
         ):
             await self._folders.find_fillable(overwrites=overwrites_folders or self._owns_folders())
-            await self._check_granted_folders()
+            await self._check_allowed_folders()
             self._folders.is_exact = self._has_only_foreign_files()
             try:
                 return await self._replace()
             finally:
                 await asyncio.shield(self._folders.drop_staged())
 
-    async def _check_granted_folders(self) -> None:
-        """Raise ConflictError if a service that waits for its data would start with a folder that its node refuses to
-        fill: a node knows what `--allow-machine` has granted only from its own replicas."""
+    async def _check_allowed_folders(self) -> None:
+        """Keep a service that waits for its data from starting with a folder that its node refuses to fill. Raise
+        ConflictError unless named volumes can be restored meanwhile. A node knows what `--allow-machine` has granted
+        only from its own replicas."""
         cache, tables = self._parts.cache, self._parts.tables
         lineage = cache.find(tables.lineage, CLUSTER).value
-        if self._spec.granted is None or (lineage is not None and lineage.is_rehearsal):
+        if lineage is not None and lineage.is_rehearsal:
             return
+        is_granted, missing = self._spec.granted is not None, list_missing(cache, tables, self._deployment)
         for key, home in self._folders.homes.items():
             if key in self._folders.fillable or not is_waiting(cache, tables, self._deployment, self._spec.name):
                 continue
+            if not (is_granted or key in missing):
+                continue
             if not await self._nodes.ask(home, FindFillable(volumes=(key,), overwrites=True)):
+                self._forbidden.add(key)
+                if self._present and not is_granted:
+                    continue
                 node, path = cache.find(tables.nodes, home).value, folder_path(key)
                 raise ConflictError(
                     f"{self._name} was not restored: {node.name if node else home} does not allow the folder {path}",
@@ -353,8 +362,9 @@ class InPlaceRestore:
             ):
                 bound |= self._folder_ends.keys()  # on any other node, the service would start with empty folders
             await self._folders.fill(f"{FORMER_FILES}{copy.rpartition('-')[2]}", bound)
-            # A folder that was not filled has files already, or its node allows no replica to use it
-            await parts.missing.unmark(self._deployment, self._folder_ends.keys() - self._folders.failures.keys())
+            done = self._folder_ends.keys() - self._folders.failures.keys() - self._forbidden
+            with_files = done.difference(self._folders.fillable)
+            await parts.missing.unmark(self._deployment, done - with_files, kept=with_files)
 
         async def prepare() -> None:
             # The dump of an earlier release has no files: those beside the database stay as they are

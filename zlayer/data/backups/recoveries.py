@@ -2,7 +2,7 @@
 
 import contextlib
 import logging
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 
 import msgspec
 
@@ -20,19 +20,27 @@ from zlayer.data.backups.restore_actions_core import (
     select_intact,
 )
 from zlayer.data.backups.restore_choice_core import advise_earlier_data
-from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.backups.target_listings import TargetListings
 from zlayer.data.continuous.moment_copies import MomentCopies
 from zlayer.data.continuous.moment_restores import MomentRestores
 from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.errors import ConflictError, DataBackupError
-from zlayer.model.storage.data import PRESENT_FILES, UNSAVED_VOLUMES, DataBackup, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import (
+    PRESENT_FILES,
+    UNSAVED_VOLUMES,
+    DataBackup,
+    DataRestored,
+    DataRestoreRequest,
+    Outcome,
+)
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.recovery_plans import RestoreChoice
 
 log = logging.getLogger(__name__)
+
+_FOUND = {"restored": "", "kept": PRESENT_FILES, "unsaved": UNSAVED_VOLUMES}  # clients before 0.7.0 read these texts
 
 
 class Recoveries:
@@ -45,7 +53,7 @@ class Recoveries:
         self._listings = listings
         self._restores = copies.restores
         self._cache, self._tables = copies.restores.parts.cache, copies.restores.parts.tables
-        self._facts = FactReader(self._tables, self._cache, self._backups)
+        self._facts = copies.restores.facts
 
     def choose(self, deployment: str, service: str) -> RestoreChoice:
         """Return what a restore takes if it names no backup. Asks no target."""
@@ -70,7 +78,8 @@ class Recoveries:
             raise actions.refusal
         if actions.only_starts:
             return await self._start(facts, service, actions.spared)
-        return self._with_earlier_data(await self._restore_source(deployment, service, request, actions), service)
+        restored = await self._restore_source(deployment, service, request, actions)
+        return self._with_earlier_data(msgspec.structs.replace(restored, outcome="restored"), service)
 
     async def _collect_facts(self, deployment: str, service: str, request: DataRestoreRequest) -> DataFacts:
         """For a service without its data, ask the nodes and the targets first."""
@@ -88,9 +97,12 @@ class Recoveries:
         if is_open(request) and (lacks_data or find_emptied_at(self._backups.holdings(deployment, service))):
             targets = await self._read_targets(deployment, service)
         facts = self._facts.read(deployment, targets, service)
-        if not (lacks_data and is_open(request)):
-            return facts
-        emptied = await find_lost(self._cache, self._tables, self._restores.parts.nodes, select_intact(facts, service))
+        return await self.with_emptied(facts, [service]) if lacks_data and is_open(request) else facts
+
+    async def with_emptied(self, facts: DataFacts, services: Iterable[str]) -> DataFacts:
+        """Ask the nodes for `DataFacts.emptied`. Raises UnreachableError."""
+        intact = {key for service in services for key in select_intact(facts, service)}
+        emptied = await find_lost(self._cache, self._tables, self._restores.parts.nodes, intact)
         return msgspec.structs.replace(facts, emptied=emptied)
 
     async def _fill(self, deployment: str, fill: Fill) -> None:
@@ -123,32 +135,40 @@ class Recoveries:
 
     async def _start(self, facts: DataFacts, service: str, spared: Set[str]) -> DataRestored:
         """Start a service whose own backup has nothing to add."""
-        backup, found = self._describe_data(facts, service, spared)
+        backup, outcome = self._describe_data(facts, service, spared)
         took_s = await self._restores.exchanges.restart(facts.deployment, service, backup.id)
         started = DataRestored(
-            backup=backup, deployment=facts.deployment, service=service, took_s=took_s, found=found, can_undo=False
+            backup=backup,
+            deployment=facts.deployment,
+            service=service,
+            took_s=took_s,
+            found=_FOUND[outcome],
+            can_undo=False,
+            outcome=outcome,
         )
         # The restore of another deployed service reports the earlier data of that service's backup
         is_reported = backup.service != service and backup.service in facts.holdings
         return started if is_reported else self._with_earlier_data(started, service)
 
-    def _describe_data(self, facts: DataFacts, service: str, spared: Set[str]) -> tuple[DataBackup, str]:
-        """Return the oldest backup among those that have filled the volumes, and `DataRestored.found`."""
+    def _describe_data(self, facts: DataFacts, service: str, spared: Set[str]) -> tuple[DataBackup, Outcome]:
+        """Return the oldest backup among those that have filled the volumes, and what has happened."""
         deployment = facts.deployment
         volumes = self._cache.snapshot(self._tables.volumes).items()
         since = self._cache.snapshot(self._tables.scale)[deployment.lower(), service].value.at
         unchanged = {key[1] for key, one in volumes if key[0] == deployment.lower() and one.value.replaced_at < since}
+        unchanged.update(key[1] for key in facts.found)
         offers = {mount: facts.offers[mount] for mount in spared - unchanged if mount in facts.offers}
         oldest = min(offers.values(), key=lambda offer: offer.rank, default=None)
         if oldest is None or any(self._has_other_backup(deployment, *pair) for pair in offers.items()):
             now = self._restores.parts.clock.now()
             none = DataBackup(id="", deployment=deployment, service=service, method="files", made_at=now)
             mounts = map(name_mount, self._restores.find_service(deployment, service).volumes)
-            return none, UNSAVED_VOLUMES if facts.offers.keys().isdisjoint(mounts) else PRESENT_FILES
+            return none, "unsaved" if facts.offers.keys().isdisjoint(mounts) else "kept"
         if isinstance(oldest.source, DataBackup):
-            return oldest.source, ""
+            return oldest.source, "restored"
         at = oldest.source.span.until
-        return DataBackup(id="", deployment=deployment, service=oldest.spec.name, method="postgres", made_at=at), ""
+        moment = DataBackup(id="", deployment=deployment, service=oldest.spec.name, method="postgres", made_at=at)
+        return moment, "restored"
 
     def _has_other_backup(self, deployment: str, mount: str, offer: Offer) -> bool:
         """Return whether an operator has restored another backup into a volume than the offered one."""
@@ -181,8 +201,8 @@ class Recoveries:
                         f"zlayer node confirm --branch {targets.lineage.writer}",
                     )
 
-    async def _read_targets(self, deployment: str, service: str) -> Sequence[str]:
-        """Bring the records up to date, and return the targets that could be read: one of them is enough."""
+    async def list_readable(self, deployment: str, service: str = "") -> tuple[list[str], list[DataBackupError]]:
+        """Bring the records up to date. Return the targets that could be read, and the errors of the others."""
         readable, errors = [], []
         for view in self._backups.targets.list():
             try:
@@ -193,6 +213,11 @@ class Recoveries:
             except DataBackupError as exc:
                 log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
                 errors.append(exc)
+        return readable, errors
+
+    async def _read_targets(self, deployment: str, service: str) -> Sequence[str]:
+        """Return the targets that could be read: one of them is enough."""
+        readable, errors = await self.list_readable(deployment, service)
         holdings = self._backups.holdings(deployment, service)
         is_reader = holdings.spec is not None and not saved_volume_names(holdings.spec)
         if errors and not (is_reader or holdings.at_targets(readable).sources):

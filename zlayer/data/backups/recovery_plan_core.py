@@ -12,7 +12,7 @@ from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FOLDER_PREFIX, folder_key, folder_name, is_host_folder, saved_folders
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted, select_waiting
 from zlayer.model.storage.moments_core import format_utc
-from zlayer.model.storage.recovery_plans import PlannedVolume, RecoveryStep, order_services, refuse_silent
+from zlayer.model.storage.recovery_plans import CONTINUOUS, PlannedVolume, RecoveryStep, order_services, refuse_silent
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.model.storage.written_data import find_database
 
@@ -30,6 +30,11 @@ class Offer(NamedTuple):
         """Whether the volumes only fit together with those of the same backup."""
         has_files = isinstance(self.source, DataBackup) and self.source.method == "files"
         return not has_files or find_database(self.spec) is not None
+
+    @property
+    def id(self) -> str:
+        """What identifies the source in a plan."""
+        return self.source.id if isinstance(self.source, DataBackup) else CONTINUOUS
 
     @property
     def maker(self) -> str:
@@ -95,7 +100,7 @@ def choose_source(deployment: str, volume: LostVolume, offers: Mapping[str, Offe
         command = f"zlayer volume move {volume_name(volume.key)} {volume.copy_node} --from-standby"
         return msgspec.structs.replace(copy, command=command)
     if offer is not None and offer.may_have(volume.key):
-        return PlannedVolume(name=name, source="backup", origin=describe_offer(deployment, offer))
+        return PlannedVolume(name=name, source="backup", origin=describe_offer(deployment, offer), backup=offer.id)
     if volume.stray_node:
         origin = f"a copy that was found on {volume.stray_node}"
         return PlannedVolume(name=name, source="stray copy", origin=origin, command=volume.stray_command)

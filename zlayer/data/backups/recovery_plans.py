@@ -5,10 +5,14 @@ import contextlib
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+import msgspec
+
 from zlayer.control.admission.missing_data import index_missing, list_missing
 from zlayer.control.problems.kinds_core import Problem
 from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.later_backups import LaterBackups
+from zlayer.data.backups.recoveries import Recoveries
 from zlayer.data.backups.recovery_plan_core import (
     LostVolume,
     Offer,
@@ -17,10 +21,11 @@ from zlayer.data.backups.recovery_plan_core import (
     locate_unmounted,
     plan_recovery,
 )
+from zlayer.data.backups.recovery_steps_core import explain_steps, list_kept, list_restored_folders, separate_shared
+from zlayer.data.backups.restore_actions_core import DataFacts
 from zlayer.data.backups.restore_choice_core import advise_offer
-from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
-from zlayer.data.volumes.lost_data import MissingData, is_waiting
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
@@ -28,7 +33,7 @@ from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
-from zlayer.model.storage.recovery_plans import PlannedVolume, RecoveryPlan, RecoveryStep
+from zlayer.model.storage.recovery_plans import KeptVolume, PlannedVolume, RecoveryPlan, RecoveryStep
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Tables, WatchCache
@@ -47,24 +52,33 @@ class RecoveryPlans:
         backups: DataBackups,
         later_backups: LaterBackups,
         continuous: ContinuousBackups,
-        missing: MissingData,
+        restores: DataRestores,
+        recoveries: Recoveries,
     ) -> None:
-        self._tables, self._cache, self._missing = tables, cache, missing
+        self._tables, self._cache, self._missing = tables, cache, restores.missing
         self._backups, self._later_backups, self._continuous = backups, later_backups, continuous
-        self._facts = FactReader(tables, cache, backups)
+        self._facts = restores.facts
+        self._recoveries = recoveries
 
     async def plan(self, is_visible: Callable[[str], bool]) -> RecoveryPlan:
         """Return the plan for the visible deployments. Reads the targets of those that lack data."""
         steps: list[RecoveryStep] = []
         warnings: list[str] = []
-        for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
-            spec = stored.value.spec
-            if stored.value.deleting or is_temporary(spec) or not is_visible(spec.name) or not self._plan_steps(spec):
-                continue
+        kept: list[KeptVolume] = []
+        filled: dict[VolumeKey, str] = {}  # the bind mounts of the steps so far, each with its service
+        for spec in self._list_affected(is_visible):
             await self._missing.update(spec.name)
-            if not spec.branch and not await self._read_targets(spec.name):
+            is_read = bool(spec.branch) or await self._read_targets(spec.name)
+            if not is_read:
                 warnings.append(f"a target may have newer backups of {spec.name}: it cannot be read")
-            steps += self._plan_steps(spec)
+            facts, own_steps = await self._plan_deployment(spec, is_read=is_read)
+            kept += list_kept(facts)
+            for own_step in own_steps:
+                step, shared = separate_shared(own_step, facts, filled)
+                steps.append(step)
+                kept += shared
+                for key in list_restored_folders(step, facts):
+                    filled.setdefault(key, f"{step.deployment}/{step.service}")
         for name in sorted(filter(is_visible, index_missing(self._cache, self._tables))):
             if not self._list_unmounted(name):
                 continue
@@ -72,7 +86,7 @@ class RecoveryPlans:
                 await self._missing.update(name)
                 await self._read_targets(name)
             warnings += (f"{one.summary}: {one.cause}\n  try: {one.command}" for one in self._report_unmounted(name))
-        return RecoveryPlan(steps=tuple(steps), warnings=tuple(warnings))
+        return RecoveryPlan(steps=tuple(steps), warnings=tuple(warnings), kept=tuple(dict.fromkeys(kept)))
 
     def find_unmounted(self) -> Iterator[Problem]:
         """Yield a problem for each volume that no service waits for, although a backup or copy has its missing data."""
@@ -154,11 +168,49 @@ class RecoveryPlans:
         deployed = self._cache.find(self._tables.deployments, deployment).value
         return [] if deployed is None or deployed.deleting else list(deployed.spec.services.values())
 
-    def _plan_steps(self, spec: Deployment) -> Sequence[RecoveryStep]:
+    def _list_affected(self, is_visible: Callable[[str], bool]) -> Iterator[Deployment]:
+        """Yield the deployments that lack data, or in whose folders the recovery has found files."""
+        with_found = {key[0] for key in self._cache.snapshot(self._tables.volume_found)}
+        for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
+            spec = stored.value.spec
+            if stored.value.deleting or is_temporary(spec) or not is_visible(spec.name):
+                continue
+            if self._plan_steps(spec, {}) or (spec.key in with_found and self._facts.read(spec.name).found):
+                yield spec
+
+    async def _plan_deployment(self, spec: Deployment, *, is_read: bool) -> tuple[DataFacts, Sequence[RecoveryStep]]:
+        """Return the facts as the first restore will find them, and the steps. `is_read`: all targets were."""
+        targets: Sequence[str] = ()
+        if not spec.branch:  # also drops the records of backups that the targets have lost
+            targets, _ = await self._recoveries.list_readable(spec.name)
+        spec = self._find_spec(spec)
+        facts = self._facts.read(spec.name, targets)
+        # A restore takes what the readable targets have. If they lack a volume, it names the other target
+        steps = self._plan_steps(spec, {**self._read_offers(spec), **facts.offers})
+        facts = msgspec.structs.replace(
+            facts,
+            waiting={step.service for step in steps},
+            missing={*self._index_lost().get(spec.key, ())},
+        )
+        if not is_read:
+            return facts, steps
+        try:
+            return facts, list(explain_steps(steps, await self._recoveries.with_emptied(facts, facts.waiting)))
+        except StoreError:
+            raise
+        except ZlayerError:  # a node does not answer, which the restore reports
+            return facts, steps
+
+    def _find_spec(self, spec: Deployment) -> Deployment:
+        """Return the present spec: a deploy may have come while the targets were read."""
+        deployed = self._cache.find(self._tables.deployments, spec.key).value
+        return deployed.spec if deployed is not None else msgspec.structs.replace(spec, services={})
+
+    def _plan_steps(self, spec: Deployment, offers: Mapping[str, Offer]) -> Sequence[RecoveryStep]:
         cache, tables = self._cache, self._tables
         waiting = [name for name in spec.services if is_waiting(cache, tables, spec.key, name)]
         lost = [self._describe_volume(key) for key in self._index_lost().get(spec.key, ())]
-        return plan_recovery(spec, waiting, lost, self._read_offers(spec)) if waiting or lost else ()
+        return plan_recovery(spec, waiting, lost, offers) if waiting or lost else ()
 
     def _index_lost(self) -> Mapping[str, Sequence[VolumeKey]]:
         """Return, by deployment, the marked volumes, and those whose node does not report."""

@@ -11,15 +11,22 @@ from typing import NamedTuple
 import msgspec
 
 from zlayer.data.backups.recovery_core import Holdings, Source, choose_restore, find_emptied_at
-from zlayer.data.backups.recovery_plan_core import Offer, choose_offers, choose_own_source, list_written, name_mount
-from zlayer.data.backups.restore_choice_core import choose_by_volume
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.data.backups.recovery_plan_core import (
+    Offer,
+    choose_offers,
+    choose_own_source,
+    describe_offer,
+    list_written,
+    name_mount,
+)
+from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume
+from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup, DataRestoreRequest
 from zlayer.model.storage.host_folders import SLASH
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RestoreChoice
-from zlayer.model.storage.volumes import VolumeKey, has_replica
+from zlayer.model.storage.volumes import FoundRecord, VolumeKey, has_replica
 
 RECOVER = DataRestoreRequest(is_beside=False)  # what `zlayer restore --all` asks for each service
 
@@ -33,6 +40,7 @@ class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     waiting: Set[str]  # the services that are stopped until they have their data
     recorded: Set[VolumeKey]  # the volumes that exist
     missing: Set[VolumeKey]  # those that are marked
+    found: Mapping[VolumeKey, FoundRecord] = {}  # those without a mark that the recovery has left as they were
     emptied: Set[VolumeKey] = frozenset()  # those of `select_intact` that have no files
 
     @cached_property
@@ -76,6 +84,8 @@ def plan_restore(facts: DataFacts, service: str, request: DataRestoreRequest) ->
         return _plan_for_running(facts, service, request) if is_open(request) else RestoreActions()
     if request.is_beside or request.replica:
         return RestoreActions(source=choose_own_source(own) if is_open(request) else None)
+    if refusal := _find_deviation(facts, own.spec, request.planned):
+        return RestoreActions(refusal=refusal)
     return _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
 
 
@@ -160,10 +170,40 @@ def _plan_for_waiting(facts: DataFacts, spec: Service, *, is_chosen: bool) -> Re
 
     if not is_chosen:
         return RestoreActions(fills=fills, spared=spared)
-    if _is_complete(facts, spec, own.keys(), spared):
+    kept = {key[1] for key in facts.found} - facts.missing_mounts - whole
+    if _is_complete(facts, spec, own.keys(), spared | kept):
         return RestoreActions(fills=fills, spared=spared, only_starts=True)
     source = _find_inherited(own) or choose_own_source(facts.holdings[spec.name])
+    if source is None and not facts.listed[spec.name]:
+        return RestoreActions(fills=fills, refusal=_describe_unsaved(name, spec))
     return RestoreActions(fills=fills, spared=spared, source=source)
+
+
+def _find_deviation(facts: DataFacts, spec: Service, planned: Mapping[str, str]) -> ConflictError | None:
+    """Return the refusal of a restore that would not do what the printed plan says. See `DataRestoreRequest`."""
+    what = f"{facts.deployment}/{spec.name} was not restored"
+    for key in select_mounted(spec, {*facts.missing, *facts.found}):
+        volume, offer = describe_mount(key), facts.offers.get(key[1])
+        if volume not in planned or offer is None:
+            continue
+        if key in facts.found:
+            command = advise_replacing(facts.deployment, key, offer)
+            fix = f"to keep them, repeat this; to restore the backup: {command}"
+            return ConflictError(what, why=f"{volume} has got files since the plan was made", fix=fix)
+        if offer.id != planned[volume]:
+            why = f"{volume} would get {describe_offer(facts.deployment, offer)}, which the plan does not name"
+            return ConflictError(what, why=why, fix="repeat this")
+    return None
+
+
+def _describe_unsaved(name: str, spec: Service) -> NotFoundError:
+    start = f"start it without data: zlayer start {name}"
+    if spec.backup is not None and spec.backup.schedule == "never":
+        return NotFoundError(
+            f"{name} has no backup", why="it has `schedule: never`, and was never backed up", fix=start
+        )
+    why = "it was never backed up to any of this cluster's targets"
+    return NotFoundError(f"{name} has no backup", why=why, fix=f"add the target with its backups, or {start}")
 
 
 def _is_complete(facts: DataFacts, spec: Service, saved: Set[str], spared: Set[str]) -> bool:

@@ -27,9 +27,11 @@ from zlayer.data.backups.recovery_plan_core import (
 )
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.generations import UNSTAMPED
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount
 from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.recovery_plans import RestoreChoice, VolumeSource
+from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import find_database
 
 
@@ -87,6 +89,12 @@ def advise_earlier_data(own: Holdings, others: Sequence[Holdings], restored: Dat
 def advise_offer(deployment: str, offer: Offer) -> str:
     """Return the command that restores an offer through the service that it is for."""
     return _format_command(deployment, offer.spec.name, offer)
+
+
+def advise_replacing(deployment: str, key: VolumeKey, offer: Offer) -> str:
+    """Return the command that restores an offer into a volume or bind mount that has files."""
+    command = advise_offer(deployment, offer)
+    return f"{command} --overwrite-folders" if is_host_folder(key) else command
 
 
 def _choose_offers(

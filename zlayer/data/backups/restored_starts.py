@@ -4,25 +4,31 @@ from collections.abc import Sequence
 
 from zlayer.control import Admission
 from zlayer.control.admission.missing_data import list_missing
-from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.restore_actions_core import list_unfilled
 from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import DataBackupError
 from zlayer.model.jobs import has_runs
-from zlayer.model.storage.data import NOT_RUNNING_YET
+from zlayer.model.storage.data import NOT_RUNNING, NOT_RUNNING_YET
 from zlayer.model.storage.missing_data_core import advise_restore, describe_mount
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.store import Tables, WatchCache
+
+
+def not_running_error(service: str, backup: str, why: str, fix: str) -> DataBackupError:
+    """Return the error for a DEPLOYMENT/SERVICE that has got the data of a backup, and does not run."""
+    error = DataBackupError(f"{service} has the data of {backup}, {NOT_RUNNING_YET}", why=why, fix=fix)
+    error.outcome = NOT_RUNNING
+    return error
 
 
 class RestoredStarts:
     """Ends the waits of restored services. Methods may raise StoreError."""
 
     def __init__(
-        self, tables: Tables, cache: WatchCache, backups: DataBackups, services: Admission, missing: MissingData
+        self, tables: Tables, cache: WatchCache, facts: FactReader, services: Admission, missing: MissingData
     ) -> None:
-        self._tables, self._cache, self._backups, self._services = tables, cache, backups, services
+        self._tables, self._cache, self._facts, self._services = tables, cache, facts, services
         self.missing = missing
 
     async def start(self, deployment: str, service: str) -> None:
@@ -39,14 +45,12 @@ class RestoredStarts:
         """Raise DataBackupError if `start` has left the service stopped."""
         if unfilled := self._list_unfilled(deployment, service):
             name = f"{deployment}/{service}"
-            raise DataBackupError(
-                f"{name} has the data of {backup or 'its backup'}, {NOT_RUNNING_YET}",
-                why=f"{describe_mount(unfilled[0])} still lacks its data",
-                fix=advise_restore(name),
-            )
+            why = f"{describe_mount(unfilled[0])} still lacks its data"
+            raise not_running_error(name, backup or "its backup", why, advise_restore(name))
 
     def _list_unfilled(self, deployment: str, service: str) -> Sequence[VolumeKey]:
-        spec = self._backups.places.find_service(deployment, service)
-        if spec is None or not list_missing(self._cache, self._tables, deployment):
+        if not list_missing(self._cache, self._tables, deployment):
             return ()
-        return list_unfilled(FactReader(self._tables, self._cache, self._backups).read(deployment), spec)
+        facts = self._facts.read(deployment, service=service)
+        spec = facts.holdings[service].spec
+        return list_unfilled(facts, spec) if spec is not None else ()

@@ -29,8 +29,15 @@ from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import DataBackup, is_temporary
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.missing_data_core import list_folder_keys, select_mounted, waiting_scale
-from zlayer.model.storage.volumes import STATE_RESTORED, MissingMark, VolumeKey, VolumeRecord, is_image_volume
+from zlayer.model.storage.missing_data_core import describe_mount, list_folder_keys, select_mounted, waiting_scale
+from zlayer.model.storage.volumes import (
+    STATE_RESTORED,
+    FoundRecord,
+    MissingMark,
+    VolumeKey,
+    VolumeRecord,
+    is_image_volume,
+)
 from zlayer.node.agent import has_files, list_formers
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
 
@@ -48,6 +55,7 @@ class MissingParts(msgspec.Struct, frozen=True, kw_only=True):
     workers: tuple[str, ...]
     has_foreign_folders: bool = False  # the machine has the data of another branch, which is put aside
     moved_target: str = ""  # got the address from which the state was fetched
+    with_other_files: tuple[str, ...] = ()  # volumes and bind mounts with files that no replica here has written
 
 
 async def read_servers(store_path: Path, clock: Clock) -> Collection[NodeId]:
@@ -103,6 +111,8 @@ async def adapt_state(
         )
         if is_foreign:
             await _write(store, await _put_aside(tables, node, volumes, now), limits.batch_operations)
+        found = await _select_found(tables, node, binds, folders.keys() - missing)
+        await _write(store, await _note_found(tables, {key: folders[key] for key in found}, now), 1)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
@@ -129,6 +139,7 @@ async def adapt_state(
         workers=tuple(name for role, name in other_nodes if role == "worker"),
         has_foreign_folders=is_foreign,
         moved_target=moved_target,
+        with_other_files=tuple(describe_mount(key) for key in found if folders[key].is_prepared),
     )
 
 
@@ -251,6 +262,27 @@ async def _select_lacking(tables: Tables, folders: Mapping[VolumeKey, FolderFact
         for key, folder in folders.items()
         if lacks_data(folder, find_saved_bytes(key, services.get(key[0], ()), backups.get(key[0], ())))
     }
+
+
+async def _select_found(
+    tables: Tables, node: NodeId, binds: BindMounts, present: Collection[VolumeKey]
+) -> Sequence[VolumeKey]:
+    """Return those of the `present` folders whose services run here, if a target may have a backup of them."""
+    if not await tables.data_targets.all():
+        return ()
+    elsewhere = await _list_services_elsewhere(tables, node)
+    local = {key for service, own in binds.items() if service not in elsewhere for key in own}
+    deployments = {service[0] for service in binds}
+    return sorted(key for key in present if key in local or (key[0] in deployments and not is_host_folder(key)))
+
+
+async def _note_found(tables: Tables, folders: Mapping[VolumeKey, FolderFacts], now: float) -> list[Operation]:
+    """Replace the records of an earlier recovery."""
+    writes: list[Operation] = [tables.volume_found.op_delete(one.key) for one in await tables.volume_found.all()]
+    for key, folder in folders.items():
+        record = FoundRecord(at=now, has_files=folder.has_files, placeholder_bytes=folder.placeholder_bytes)
+        writes.append(tables.volume_found.op_put(key, record))
+    return writes
 
 
 async def _mark_missing(

@@ -9,10 +9,9 @@ from zlayer.data.backups.recovery_plan_core import list_parts, list_written
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import with_named_folders
+from zlayer.model.storage.missing_data_core import has_more_than
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import find_database
-
-ROUNDING = 1.001  # restic reports sizes with four digits
 
 
 class FolderFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -22,13 +21,18 @@ class FolderFacts(msgspec.Struct, frozen=True, kw_only=True):
     was_used: bool = False  # the folder exists, and a replica on this machine has mounted it
     placeholder_bytes: int = 0  # of a folder without files
 
+    @property
+    def is_prepared(self) -> bool:
+        """Whether an operator has brought the files to this machine."""
+        return self.has_files and not self.was_used
+
 
 def lacks_data(folder: FolderFacts, saved_bytes: float) -> bool:
     """Return whether the folder's services must wait. They do not if this machine has used the folder, and the last
     backup has no more than the folder: then it was always empty."""
     if folder.has_files:
         return False
-    return not folder.was_used or saved_bytes > folder.placeholder_bytes * ROUNDING
+    return not folder.was_used or has_more_than(saved_bytes, folder.placeholder_bytes)
 
 
 def find_saved_bytes(key: VolumeKey, services: Iterable[Service], backups: Iterable[DataBackup]) -> float:

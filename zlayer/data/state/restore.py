@@ -48,8 +48,9 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[str, ...]  # names of the cluster's other servers
     workers: tuple[str, ...]
     settings_left: tuple[str, ...]  # settings files that differ from the backup: existing ones are kept
-    has_foreign_folders: bool = False  # see `MissingParts`, also for the next field
+    has_foreign_folders: bool = False  # see `MissingParts`, also for the next fields
     moved_target: str = ""
+    with_other_files: tuple[str, ...] = ()
 
 
 async def restore(
@@ -132,6 +133,7 @@ async def restore(
         settings_left=differing_settings,
         has_foreign_folders=missing.has_foreign_folders,
         moved_target=missing.moved_target,
+        with_other_files=missing.with_other_files,
     )
 
 

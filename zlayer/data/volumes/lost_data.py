@@ -72,13 +72,17 @@ class MissingData:
         await self._clock.sleep(PAUSE_S)
         await self._changed.wait(RETRY_S if self._list_inconsistent() else None)
 
-    async def unmark(self, deployment: str, keys: Collection[VolumeKey]) -> None:
-        """End the marks of volumes that have got their data. Their services stay stopped: `zlayer restore --all` of
-        0.5.0 would replace the data of a service that has stopped waiting before its turn."""
+    async def unmark(self, deployment: str, keys: Collection[VolumeKey], kept: Collection[VolumeKey] = ()) -> None:
+        """End the marks of volumes that have got their data, or have `kept` their files. Their services stay stopped:
+        `zlayer restore --all` of 0.5.0 would replace the data of a service that has stopped waiting before its turn."""
         for _ in range(MAX_TRIES):
             changes = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
             for key in keys:
                 changes.unmark(key)
+                changes.forget_found(key)
+            for key in kept:
+                changes.unmark(key)
+                changes.note_found(key)
             if await changes.commit():
                 return
         raise conflict_error(f"a volume of {deployment}")
@@ -111,6 +115,7 @@ class MissingData:
                 changes.mark(key, STATE_RESTORED)
             else:
                 changes.unmark(key)
+                changes.note_found(key)
         changes.stop_users(empty)
         for stored in scales:
             if stored.value is not None and not stored.value.has_marks and unknown.isdisjoint(doubted[stored.key[1]]):

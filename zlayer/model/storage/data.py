@@ -23,6 +23,7 @@ from zlayer.model.storage.volumes import VolumeKey
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 Moment = float | Literal["newest"]  # of a continuous backup: Unix seconds, or its last commit
+Outcome = Literal["restored", "kept", "unsaved"]
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
 UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
@@ -38,6 +39,7 @@ WITHOUT_DATA = "restored without the data of its volumes"  # why a service is st
 PRESENT_FILES = "the files that its volumes had already"  # `DataRestored.found` of a recovery that changed nothing
 UNSAVED_VOLUMES = "its volumes as they were"  # the same, if no backup has these volumes
 NOT_RUNNING_YET = "but does not run yet"  # ends the error of a restore that is complete otherwise
+NOT_RUNNING = "not-running"  # the `outcome` of that error
 
 # scheme of an address → the variables that restic reads, and how to ask for them
 CREDENTIALS: Mapping[str, tuple[tuple[str, str], ...]] = MappingProxyType(
@@ -287,6 +289,8 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     overwrites_folders: bool = False  # also restore files into host folders that have some
     source: str = ""  # DEPLOYMENT/SERVICE whose backup replaces the data; empty: the service itself
     at: Moment | None = None  # in place of a backup
+    # `PlannedVolume.backup` by `PlannedVolume.name`. The restore is refused if one of these would get other data
+    planned: dict[str, str] = {}
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
@@ -311,6 +315,9 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
     earlier_data: str = ""  # a value for `--at`: the last data from before the restored data began on an empty volume
     earlier_commands: tuple[str, ...] = ()  # restore that data in this order, also from the backups of other services
+    # Of a service that waited for its data and was only started: "kept": its volumes had files; "unsaved": no backup
+    # has them. None: the server is older than 0.7.0
+    outcome: Outcome | None = None
 
 
 class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):

@@ -62,6 +62,11 @@ def select_waiting(spec: Deployment, missing: Collection[VolumeKey]) -> list[Ser
     return [one for one, keys in users if one.rtype == "service" or one.backup is not None or not shared >= {*keys}]
 
 
+def has_more_than(saved_bytes: float, placeholder_bytes: int) -> bool:
+    """Return whether a backup of this size has more than a folder's placeholders. restic rounds to four digits."""
+    return saved_bytes > placeholder_bytes * 1.001
+
+
 def describe_mount(key: VolumeKey) -> str:
     """Return "volume shop/data", or "bind mount /srv/media"."""
     return f"bind mount {folder_path(key)}" if is_host_folder(key) else f"volume {volume_name(key)}"

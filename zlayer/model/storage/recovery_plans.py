@@ -13,6 +13,7 @@ from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.written_data import find_database
 
 SourceKind = Literal["standby", "regular copy", "stray copy", "backup", "none"]
+CONTINUOUS = "continuous"  # stands for the ID of a continuous backup's last moment
 
 
 class PlannedVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -22,6 +23,16 @@ class PlannedVolume(msgspec.Struct, frozen=True, kw_only=True):
     source: SourceKind
     origin: str = ""  # such as "backup tqh4g2 of shop/db"; empty: there is no source
     command: str = ""  # takes a copy, which only an operator may decide; empty: `zlayer restore --all` needs none
+    backup: str = ""  # with the source "backup": its ID, or CONTINUOUS; empty before 0.7.0
+
+
+class KeptVolume(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume or bind mount that the recovery leaves alone, although it has a backup."""
+
+    name: str  # as in `PlannedVolume`
+    state: str  # completes the name, such as "keeps its files"
+    origin: str  # the unused backup, as in `PlannedVolume`
+    command: str  # restores that backup
 
 
 class RecoveryStep(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,7 +45,7 @@ class RecoveryStep(msgspec.Struct, frozen=True, kw_only=True):
     volumes: tuple[PlannedVolume, ...] = ()  # the missing ones that it mounts
     lost_volume: str = ""  # the name of a volume without a node; `restore/prepare` chooses another node
     has_standby: bool = False  # which may take over, so that no restore is needed
-    problem: str = ""
+    problem: str = ""  # with the action "restore": why that will be refused, after it has filled shared volumes
     fix: str = ""
 
 
@@ -43,6 +54,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     steps: tuple[RecoveryStep, ...] = ()  # in their order
     warnings: tuple[str, ...] = ()
+    kept: tuple[KeptVolume, ...] = ()
 
 
 class VolumeSource(msgspec.Struct, frozen=True, kw_only=True):

@@ -63,6 +63,15 @@ class MissingMark(msgspec.Struct, frozen=True, kw_only=True):
     cause: str
 
 
+class FoundRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/found/D/NAME[/REPLICA]`: a recovery has left a volume or bind mount as it was, so its backup is unused.
+    `zlayer restore --all` reports that until a restore fills the folder."""
+
+    at: float  # Unix seconds
+    has_files: bool = True  # False: the machine had used the folder before, and it seemed to have been always empty
+    placeholder_bytes: int = 0  # of a folder without files
+
+
 class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`volumes/D/NAME[/REPLICA]`: created with the placement of the first replica that mounts the volume. It stays
     after the deployment was deleted, like the data.

@@ -18,6 +18,7 @@ from zlayer.node.agent.data.dumps_core import TOOL_MISSING
 
 WAL_FOLDER = "/tmp/zlayer-wal"  # noqa: S108 - in the container
 FLUSH_S = 10.0  # a commit reaches the disk after its time, so it may be in a later piece
+_ROUNDED_S = 2e-6  # listings have the time of a base in whole microseconds
 UNKNOWN_RECORD = "resource manager with ID"  # in PostgreSQL's error for a record of an extension that is not loaded
 _START = f"{POSTGRES_TOOLS}set -e\nexport LC_ALL=C TZ=UTC0\n"
 # $1: the data folder. Prints its owner, and the manifest's line with the range of WAL that the base needs.
@@ -91,7 +92,7 @@ def select_run(runs: Sequence[Run], covering: Covering) -> tuple[Base, Sequence[
     target has lost some."""
     at, span = covering.at, covering.span
     own = [run for run in runs if run.pieces[0].history == span.history]
-    usable = [(base, run) for run in own for base in run.bases if at is None or base.at <= at]
+    usable = [(base, run) for run in own for base in run.bases if at is None or base.at <= at + _ROUNDED_S]
     if not usable:
         raise DataBackupError(f"{covering.target} has lost the base of that moment", fix="choose another one")
     base, run = usable[-1]
