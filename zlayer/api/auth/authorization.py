@@ -13,6 +13,7 @@ from zlayer.data import restored_name
 from zlayer.errors import ForbiddenError, NotFoundError, UnauthorizedError
 from zlayer.link.in_process import FORWARDED_CALLER
 from zlayer.model.deployment import Deployment
+from zlayer.model.roles import find_original, role_of
 from zlayer.security.access import EVERYBODY, PRINCIPAL, ROLES, Principal
 from zlayer.spec import parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY
@@ -179,12 +180,14 @@ def _is_own_copy(request: Request[Any, Any, Any], sees: Callable[[str], bool], n
     if deps is None or role not in ("reader", "operator") or not name:
         return False
     try:
-        services = deps.deployments.record(name).spec.services.values()
+        spec = deps.deployments.record(name).spec
     except NotFoundError:
         # Restored volumes have no deployment. A name that was cut could be that of another deployment's copy.
         source = name.lower().rpartition("-")[0]
         return sees(source) and name.lower() == restored_name(source) != restored_name(f"{source}x")
-    sources = {one.copy_of or (one.follows.partition("/")[0] if role == "reader" else "") for one in services}
+    if role_of(spec) == "standby" and role != "reader":
+        return False
+    sources = {find_original(service) for service in spec.services.values()}
     return bool(sources) and all(map(sees, sources))
 
 

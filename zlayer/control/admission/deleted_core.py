@@ -14,6 +14,7 @@ from zlayer.control.admission.caller_limits_core import find_shared_hosts
 from zlayer.control.admission.outside_names_core import OUTSIDE, find_outside_names
 from zlayer.model.deployment import Deployment, Endpoint, Service
 from zlayer.model.records import DeletedRecord
+from zlayer.model.roles import role_of
 
 MAX_DELETED = 200  # the newest records are kept: the watch cache holds them all
 
@@ -26,7 +27,7 @@ S = TypeVar("S", Service, Endpoint)
 def record_deletion(spec: Deployment, others: Sequence[Deployment], config: Config, now: float) -> DeletedRecord | None:
     """Return the record for a deployment that is deleted now; None for previews, standbys and restored copies, which
     have what another deployment was allowed."""
-    if spec.branch or any(service.copy_of or service.follows for service in spec.services.values()):
+    if role_of(spec) != "app":
         return None
     kept = msgspec.structs.replace(spec, services={name: _reduce_service(one) for name, one in spec.services.items()})
     shared = find_shared_hosts(_as_public(kept), others, config)

@@ -14,8 +14,8 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import AdmissionRecord
+from zlayer.model.roles import treatment_of
 from zlayer.model.security.variables import VariableOwner, VariablesRevision
-from zlayer.model.storage.data import is_temporary
 from zlayer.store import ADMISSION, CLUSTER, Compare
 
 
@@ -47,7 +47,7 @@ def read_variable_state(stored: StoredState, name: str, environment: str) -> Var
 
 def _is_own(spec: Deployment) -> bool:
     """Return whether a user has deployed it: zlayer also deploys standbys and restored copies."""
-    return not is_temporary(spec) and not any(one.copy_of or one.follows for one in spec.services.values())
+    return treatment_of(spec).has_own_settings
 
 
 def check_may_change(stored: StoredState, state: VariableState, name: str) -> None:

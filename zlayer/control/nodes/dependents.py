@@ -18,7 +18,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.edge.dns_zones import TTL_S
 from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volumes import bound_volumes, volume_name
 from zlayer.store import find_operation, replica_views, service_key
@@ -88,10 +88,10 @@ def read_facts(stored: StoredState, servers: ClusterView, resolved: Mapping[str,
 
 
 def _list_deployments(stored: StoredState) -> Iterator[Deployment]:
-    """Yield the users' deployments, without those of standbys and restore tests."""
+    """Yield the users' deployments, without those that zlayer has made."""
     for _, record in sorted(stored.cache.snapshot(stored.tables.deployments).items()):
         spec = record.value.spec
-        if not (record.value.deleting or is_temporary(spec) or any(one.follows for one in spec.services.values())):
+        if treatment_of(spec).is_assessed and not record.value.deleting:
             yield spec
 
 

@@ -305,7 +305,7 @@ class RolloutController:
         if isinstance(action, Create):
             key = allocation_id(state.deployment, state.service, action.replica, snapshot.base)
             image_data = image_volume_key(state.deployment, state.service, action.replica)
-            source = action.copy_of or state
+            source = state if action.copy_of is None else action.copy_of
             allocation = Allocation(
                 id=key,
                 deployment=state.deployment,

@@ -12,8 +12,8 @@ from zlayer.config import RolloutLimits
 from zlayer.control.admission.admission import Admission
 from zlayer.control.secrets.secrets_core import uses_older_version
 from zlayer.errors import ConflictError
+from zlayer.model.roles import treatment_of
 from zlayer.model.security.secrets import SecretRecord
-from zlayer.model.storage.data import is_temporary
 from zlayer.store import Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ class SecretController:
         for deployment in self._cache.snapshot(self._tables.deployments).values():
             spec = deployment.value.spec
             # A restore test or a seed has a copy of the data, which knows only the earlier password
-            if is_temporary(spec) or not uses_older_version(spec, secret.name, secret.version):
+            if not treatment_of(spec).is_lasting or not uses_older_version(spec, secret.name, secret.version):
                 continue
             try:
                 if await self._admission.renew_secret(spec.key, secret.name, secret.version):

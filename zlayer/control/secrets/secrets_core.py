@@ -15,6 +15,7 @@ from zlayer.model.deployment import IN_ENDPOINT, Deployment, environment_deploym
 from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.model.roles import find_original, treatment_of
 from zlayer.model.security.secrets import SecretRecord, describe_preview_readers, generated_prefix
 from zlayer.model.storage.stored_passwords import live_passwords
 
@@ -57,7 +58,7 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
     for name, service in spec.services.items():
         for secret, place in service.secret_places.items():
             record = secrets.get(secret)
-            source = service.copy_of or service.follows.partition("/")[0]  # a copy may use what its original may use
+            source = find_original(service)  # a copy may use what its original may use
             user = source if source and record is not None and record.lets(source.lower()) else spec.name
             grantee = spec.grantee if spec.branch else user
             problem = _find_problem(secret, record, user, grantee, in_text=secret in service.text_secrets)
@@ -166,8 +167,8 @@ def restored_secrets(
 
 def _versions_of(specs: Iterable[Deployment]) -> dict[str, int]:
     """Return the newest version of each secret that services use. Standbys and restored copies do not count."""
-    services = [service for spec in specs for service in spec.services.values()]
-    return dict(sorted(pair for one in services if not (one.copy_of or one.follows) for pair in one.secrets.items()))
+    services = [service for spec in specs if treatment_of(spec).has_own_settings for service in spec.services.values()]
+    return dict(sorted(pair for one in services for pair in one.secrets.items()))
 
 
 def may_start(view: AllocationView) -> bool:

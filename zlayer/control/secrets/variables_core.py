@@ -11,6 +11,7 @@ import msgspec
 
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.records import RevisionRecord
+from zlayer.model.roles import treatment_of
 from zlayer.model.security.secrets import SecretRecord, StoredVariable
 from zlayer.model.security.variables import VariableOwner, VariableView
 from zlayer.model.storage.written_data import find_database
@@ -46,7 +47,7 @@ def with_variables(spec: Deployment, secrets: Iterable[SecretRecord], production
 
     Standbys and restored copies keep the variables of the service that they were made from.
     """
-    if any(service.copy_of or service.follows for service in spec.services.values()):
+    if not treatment_of(spec).has_own_settings:
         return spec
     owner = VariableOwner.of(spec)
     stored = list_stored(owner, secrets)

@@ -28,7 +28,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import Records, Tables, WatchCache, replica_views, revision_key, run_views, service_key, views_of
@@ -89,7 +89,9 @@ class Deployments:
     def _names(self, is_visible: Callable[[str], bool], after: str, limit: int | None) -> Sequence[str]:
         specs = (record.value.spec for _, record in sorted(self._cache.snapshot(self._tables.deployments).items()))
         names = (
-            spec.name for spec in specs if spec.key > after.lower() and not is_temporary(spec) and is_visible(spec.name)
+            spec.name
+            for spec in specs
+            if spec.key > after.lower() and treatment_of(spec).is_listed and is_visible(spec.name)
         )
         return list(islice(names, limit))
 

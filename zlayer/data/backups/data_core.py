@@ -17,6 +17,7 @@ from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
 from zlayer.model.jobs import RunRecord, runs_on_deploy
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
@@ -33,7 +34,6 @@ from zlayer.model.storage.data import (
     ExchangedVolume,
     Proof,
     RestoreRecord,
-    is_temporary,
 )
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -452,7 +452,9 @@ def unprotected_services(deployment: Deployment) -> Sequence[str]:
     services = deployment.services.values()
     names = [one.name for one in services if one.rtype == "service" and one.backup is None and saved_volume_names(one)]
     covered = {name for one in services if one.rtype == "service" or one.backup for name in saved_volume_names(one)}
-    for job in () if deployment.branch or is_temporary(deployment) else services:
+    if not treatment_of(deployment).is_backed_up:
+        return names
+    for job in services:
         if uncovered := {volume.name for volume in job.volumes if volume.name and not volume.read_only} - covered:
             names.append(job.name)
             covered |= uncovered

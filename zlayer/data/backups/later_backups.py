@@ -8,7 +8,7 @@ from zlayer.base.clock import Clock
 from zlayer.base.files import remove_quietly
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.errors import ZlayerError
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.host_folders import data_volume_names
 from zlayer.store import Tables, WatchCache
 
@@ -82,6 +82,6 @@ class LaterBackups:
         return [
             spec.name
             for spec in specs
-            if not is_temporary(spec)
+            if treatment_of(spec).is_lasting
             and any(service.backup is not None or data_volume_names(service) for service in spec.services.values())
         ]

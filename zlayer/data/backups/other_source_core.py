@@ -8,6 +8,7 @@ import msgspec
 from zlayer.data.backups.recovery_plan_core import list_written
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.deployment import BackupMethod, Deployment, Service, Volume, env_source
+from zlayer.model.roles import role_of
 from zlayer.model.storage.data import FILE_METHODS, GLOBALS, DataBackup, DataPart, SourceLogin
 from zlayer.model.storage.host_folders import with_named_folders
 
@@ -21,7 +22,7 @@ _LOGIN_VARIABLE = re.compile(r"(POSTGRES|MYSQL|MARIADB|MONGO)_\w*(USER|USERNAME|
 
 def check_receiver(receiver: Deployment) -> None:
     """Raise ForbiddenError if the deployment may not get the data of another service."""
-    if receiver.branch or any(service.copy_of or service.follows for service in receiver.services.values()):
+    if role_of(receiver) != "app":
         raise ForbiddenError(
             f"{receiver.name} cannot get the data of another service",
             why="a preview gets only the data that `environments.preview` allows, after its `prepare` job"

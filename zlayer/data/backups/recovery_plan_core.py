@@ -7,6 +7,7 @@ import msgspec
 
 from zlayer.data.backups.recovery_core import Holdings, Source, choose_recovery, rank_source
 from zlayer.model.deployment import Deployment, Service, Volume
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart
 from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FOLDER_PREFIX, folder_key, folder_name, is_host_folder, saved_folders
@@ -140,7 +141,7 @@ def _plan_service(
     filled: Collection[VolumeKey],
 ) -> RecoveryStep:
     """`own`: the service's lost volumes. `filled`: those that earlier steps fill."""
-    if spec.branch:
+    if not treatment_of(spec).is_recovered:
         return RecoveryStep(deployment=spec.name, service=service.name, action="skip")
     if silent := next((volume.silent_node for volume in own if volume.silent_node), ""):
         return refuse_silent(spec.name, service.name, silent)

@@ -29,7 +29,7 @@ from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
@@ -173,7 +173,7 @@ class RecoveryPlans:
         with_found = {key[0] for key in self._cache.snapshot(self._tables.volume_found)}
         for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
             spec = stored.value.spec
-            if stored.value.deleting or is_temporary(spec) or not is_visible(spec.name):
+            if stored.value.deleting or not treatment_of(spec).is_lasting or not is_visible(spec.name):
                 continue
             if self._plan_steps(spec, {}) or (spec.key in with_found and self._facts.read(spec.name).found):
                 yield spec

@@ -28,7 +28,8 @@ from zlayer.link import Nodes
 from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
-from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository, is_temporary
+from zlayer.model.roles import treatment_of
+from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
 from zlayer.store import CLUSTER, Records, Tables, WatchCache
@@ -196,7 +197,7 @@ class StateUploads:
         """Return the nodes of the volumes that are not on this server. Previews have no backups."""
         cache, tables = self._cache, self._tables
         specs = (record.value.spec for record in cache.snapshot(tables.deployments).values())
-        lasting = {spec.key for spec in specs if not (is_temporary(spec) or spec.branch)}
+        lasting = {spec.key for spec in specs if treatment_of(spec).is_backed_up}
         homes = {key: record.value.node for key, record in cache.snapshot(tables.volumes).items()}
         return {
             key: node
@@ -225,7 +226,7 @@ class StateUploads:
         }
         return {
             *((key, job.value.scheduled_at) for key, job in cache.snapshot(tables.jobs).items() if key in catching_up),
-            *(record.mod_revision for record in deployments if not is_temporary(record.value.spec)),
+            *(record.mod_revision for record in deployments if treatment_of(record.value.spec).is_lasting),
             *((key, one.value.generation.id) for key, one in cache.snapshot(tables.volumes).items() if key[0] in saved),
             *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),
             *(record.mod_revision for record in cache.snapshot(tables.backup_keys).values()),

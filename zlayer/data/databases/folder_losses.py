@@ -15,6 +15,7 @@ from zlayer.data.node_calls import NodeImages
 from zlayer.model.databases.recognition import find_image, find_mount, with_places_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
+from zlayer.model.roles import find_original
 from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unmounted, is_mounted
 from zlayer.model.storage.written_data import find_database_mount, find_databases, runs_postgres
 from zlayer.model.workload import fingerprint
@@ -45,7 +46,7 @@ class FolderLosses:
     async def _find(self, spec: Deployment, old: Service | None, new: Service) -> Loss | None:
         name = f"{spec.name}/{new.name}"
         removed = self._find_removed(spec, new) if old is None else None
-        if new.follows or new.copy_of or not (removed or any(one and runs_postgres(one) for one in (old, new))):
+        if find_original(new) or not (removed or any(one and runs_postgres(one) for one in (old, new))):
             return None
         if old is not None and (lock := self._find_discarded(spec, old, new)):
             warning, fix = describe_unmounted(lock)

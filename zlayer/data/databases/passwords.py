@@ -21,6 +21,7 @@ from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.edge.zone import ZONE
 from zlayer.model.ids import NodeId
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.host_folders import folder_keys
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
 from zlayer.model.storage.written_data import Database, find_database, find_databases, secret_in
@@ -46,9 +47,9 @@ class Passwords:
         tables, cache = self._tables, self._cache
         records = [record.value for record in cache.snapshot(tables.deployments).values()]
         specs = [one.spec for one in records if not (one.deleting or _is_borrowed_by_preview(one.spec, secret))]
-        for deployment in specs:
+        for deployment in (one for one in specs if treatment_of(one).has_own_settings):
             for spec in deployment.services.values():
-                accounts = [] if spec.follows or spec.copy_of else list(find_accounts(spec, secret))
+                accounts = list(find_accounts(spec, secret))
                 if not accounts or not await _has_database(tables, cache, self._nodes, deployment.name, spec):
                     continue
                 running = find_running(tables, cache, deployment.name, spec, is_current=False)

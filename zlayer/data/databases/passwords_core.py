@@ -11,6 +11,7 @@ import msgspec
 from zlayer.model.databases import ACCOUNTS, ENGINES
 from zlayer.model.databases.traits import Account
 from zlayer.model.deployment import Deployment, Service, env_source
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.stored_passwords import stored_passwords
 from zlayer.model.storage.written_data import find_database_mount
 
@@ -43,9 +44,8 @@ def why_not_changed(spec: Deployment, service: Service, secret: str, value: byte
         return "the database keeps the password that it was created with, so its clients would be refused"
     if not (value.isascii() and value.decode().isprintable()):  # clients and shells may alter other characters
         return "zlayer sets only passwords of printable ASCII characters"
-    for other in specs:
-        users = (one for one in other.services.values() if not (one.follows or one.copy_of))
-        if other.key != spec.key and any(secret in one.secrets for one in users):
+    for other in (one for one in specs if treatment_of(one).has_own_settings):
+        if other.key != spec.key and any(secret in one.secrets for one in other.services.values()):
             return f"{other.name} uses it, too, and would be locked out by a roll-back of {spec.name}"
     return ""
 

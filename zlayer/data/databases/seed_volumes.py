@@ -26,7 +26,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import RemoveVolume
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import role_of
 from zlayer.model.storage.volumes import SeedMark, VolumeKey, VolumeRecord
 from zlayer.store import Tables, WatchCache
 
@@ -150,7 +150,7 @@ class SeedVolumes:
             if (first := next(iter(marks.values()))).state == "seed":
                 async with self._turns[first.base]:
                     await self.discard(marks)
-            if record is not None and is_temporary(record.spec):
+            if record is not None and role_of(record.spec) == "temporary":
                 with contextlib.suppress(NotFoundError):
                     await self._parts.admission.delete(name)
                     if all(map(self._is_reached, marks)):  # else the wait would hold up the other removals

@@ -22,7 +22,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.image import RevisionImage, Upload, UploadsRecord
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import RevisionRecord
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.node.images import Images
 from zlayer.store import Tables, WatchCache
 
@@ -149,7 +149,7 @@ class ServerUploads:
         return list_needs(
             (needed_specs(record, histories.get(record.spec.key, {})), record.updated_at)
             for record in records
-            if not is_temporary(record.spec)
+            if treatment_of(record.spec).is_lasting
         )
 
     def servers(self) -> Sequence[NodeRecord]:

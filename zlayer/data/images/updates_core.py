@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from zlayer.model.deployment import Deployment, ImageSpec
 from zlayer.model.image import RevisionImage
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.spec import parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY
 
@@ -15,8 +15,8 @@ _VERSION = re.compile(r"(v?)(\d{1,9}(?:\.\d{1,9})+)([-_][\w.-]*)?", re.ASCII)
 
 def list_pulled(specs: Iterable[Deployment], uploads: Collection[RevisionImage]) -> Iterator[tuple[str, ImageSpec]]:
     """Yield DEPLOYMENT/SERVICE and the image of each service that runs a tag of a registry. Previews are left out."""
-    for spec in specs:
-        for name, service in spec.services.items() if not (spec.branch or is_temporary(spec)) else ():
+    for spec in (one for one in specs if treatment_of(one).has_image_checks):
+        for name, service in spec.services.items():
             image, reference = service.image, parse_reference(service.image.name)
             is_tag = reference.kind == "registry" and reference.digest is None and reference.registry != BUILT_REGISTRY
             is_pulled = image.pull_policy != "never" and RevisionImage(image.name, image.digest) not in uploads

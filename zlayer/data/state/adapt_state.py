@@ -24,9 +24,10 @@ from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.backups import BackupRecord
 from zlayer.model.storage.continuous import continuous_policy
-from zlayer.model.storage.data import DataBackup, is_temporary
+from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, list_folder_keys, select_mounted, waiting_scale
@@ -211,7 +212,7 @@ async def _read_services(tables: Tables) -> Services:
     return {
         (record.key[0], name): service
         for record in await tables.deployments.all()
-        if not (is_temporary(record.value.spec) or record.key[0] in copies or record.value.deleting)
+        if treatment_of(record.value.spec).is_lasting and not (record.key[0] in copies or record.value.deleting)
         for name, service in record.value.spec.services.items()
         if service.rtype == "service" or _has_backups(record.value.spec, service)
     }

@@ -10,6 +10,7 @@ import msgspec
 
 from zlayer.model.deployment import Deployment, Placement
 from zlayer.model.ids import NodeId
+from zlayer.model.roles import role_of
 from zlayer.store import Operation, Records, Tables
 
 
@@ -26,7 +27,7 @@ async def leave_production(tables: Tables, node: NodeId) -> list[Operation]:
             writes += [tables.allocations.op_delete(allocation.key), tables.status.op_delete(allocation.key)]
     for deployed in await tables.deployments.all():
         record = msgspec.structs.replace(deployed.value, spec=_without_placement(deployed.value.spec))
-        if any(service.follows for service in record.spec.services.values()):  # a standby
+        if role_of(record.spec) == "standby":
             record = msgspec.structs.replace(record, deleting=True)
         writes.append(tables.deployments.op_put(deployed.key, record))
     for revision in await tables.revisions.all():

@@ -20,8 +20,8 @@ from zlayer.data.state.content import Digest, EndEntry, Entry, FileEntry, Record
 from zlayer.data.state.envelope import BackupReader, Header, backup_error
 from zlayer.data.state.snapshot import read_records
 from zlayer.errors import HostError, RecordUnreadableError, SealError
+from zlayer.model.roles import treatment_of
 from zlayer.model.security.certificate_records import place_of
-from zlayer.model.storage.data import is_temporary
 from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import (
     FIRST_REVISION,
@@ -132,18 +132,18 @@ async def _check_records(store: Store) -> tuple[Digest, tuple[str, ...], list[st
     async for page in read_records(store, await store.revision(), _LIMITS.list_page):
         for record in page:
             digest.add(record.key, record.value)
-            if record.key.startswith(tables.deployments.prefix) and not _is_temporary(tables, record):
+            if record.key.startswith(tables.deployments.prefix) and _is_listed(tables, record):
                 deployments.append(tables.deployments.parts(record.key)[0])
         doubts += await in_thread(_find_unreadable, tables_by_prefix, page)
     return digest, tuple(deployments), doubts
 
 
-def _is_temporary(tables: Tables, record: RecordEntry) -> bool:
-    """Return whether the record is that of a deployment that only tests a backup, or makes a seed."""
+def _is_listed(tables: Tables, record: RecordEntry) -> bool:
+    """Return whether the record is that of a deployment that `zlayer status` lists."""
     try:
-        return is_temporary(tables.deployments.decode(KeyValue(record.key, record.value, 0, 0, 0)).spec)
+        return treatment_of(tables.deployments.decode(KeyValue(record.key, record.value, 0, 0, 0)).spec).is_listed
     except RecordUnreadableError:
-        return False  # reported as a doubt
+        return True  # reported as a doubt
 
 
 def _find_unreadable(tables_by_prefix: dict[str, Records[Any]], page: Sequence[RecordEntry]) -> list[str]:

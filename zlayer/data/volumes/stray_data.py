@@ -16,7 +16,7 @@ from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.roles import treatment_of
 from zlayer.model.storage.former_data import (
     REJOINED,
     STRAY,
@@ -84,7 +84,7 @@ class StrayData:
     def _list_lasting(self) -> list[Record[VolumeRecord]]:
         """Return the named volumes of deployments that are not temporary."""
         deployments = self._cache.snapshot(self._tables.deployments)
-        lasting = {key for key, stored in deployments.items() if not is_temporary(stored.value.spec)}
+        lasting = {key for key, stored in deployments.items() if treatment_of(stored.value.spec).is_lasting}
         volumes = self._cache.snapshot(self._tables.volumes).items()
         return [one for key, one in volumes if key[:1] in lasting and not (is_image_volume(key) or is_host_folder(key))]
 
