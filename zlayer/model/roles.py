@@ -43,15 +43,8 @@ TREATMENTS: Mapping[DeploymentRole, Treatment] = MappingProxyType(
             has_image_checks=True,
         ),
         "preview": Treatment(is_listed=True, is_lasting=True, is_assessed=True, has_own_settings=True),
-        "standby": Treatment(is_listed=True, is_lasting=True, is_backed_up=True, has_image_checks=True),
-        "copy": Treatment(
-            is_listed=True,
-            is_lasting=True,
-            is_backed_up=True,
-            is_recovered=True,
-            is_assessed=True,
-            has_image_checks=True,
-        ),
+        "standby": Treatment(is_listed=True, is_lasting=True, has_image_checks=True),
+        "copy": Treatment(is_listed=True, is_lasting=True, has_image_checks=True),
         "temporary": Treatment(),
     }
 )

@@ -47,11 +47,12 @@ def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
     fix = find_fix(one for one in service.conditions if one.severity != "note") or f"zlayer why {place.service}"
     cause = without_advice(service.message, fix)
     if service.scale is not None and waits_for_data(service.scale):
+        is_copy = any(condition.kind == "lost-copy" for condition in service.conditions)
         yield Verdict(
             state="failed",
             summary=f"{revision} is deployed, but {service.name} stays stopped",
             cause=f"it was {service.scale.reason}",
-            fix=advise("missing-data", place),
+            fix=advise("lost-copy" if is_copy else "missing-data", place),
         )
     if service.status == "failed":
         yield Verdict(state="failed", summary=f"{revision} failed", cause=cause, fix=fix)

@@ -178,9 +178,14 @@ def test_a_recovery_names_the_data_from_before_an_empty_start() -> None:
     play(steps)
 
 
-def test_a_state_from_the_middle_of_a_load_lets_only_the_service_wait() -> None:
+@pytest.mark.parametrize("has_label", [True, False])  # 0.6.0 gave the server of a load none
+def test_a_state_from_the_middle_of_a_load_leaves_only_the_service(monkeypatch, has_label: bool) -> None:
+    if not has_label:
+        monkeypatch.setattr("zlayer.data.backups.copies_core.TEMPORARY_LABEL", "other")
+
     async def steps(story: Story) -> None:
         async def dump():
+            await story.site.control.data.state_backups.create()
             await story.site.control.backups.copy_state(*story.targets)
             await asyncio.sleep(3600)
             yield b"1"
@@ -189,7 +194,7 @@ def test_a_state_from_the_middle_of_a_load_lets_only_the_service_wait() -> None:
         await story.site.stop()
         site = await story.restore_state(story.new_machine())
         names = [name for (name,) in sorted(site.cache.snapshot(site.tables.deployments))]
-        assert [is_waiting(site.cache, site.tables, name, "db") for name in names] == [True, False]
+        assert [is_waiting(site.cache, site.tables, name, "db") for name in names] == [True, not has_label]
         await restore_all(site)
         await asyncio.sleep(CATCH_UP_S)
         assert ([*site.cache.snapshot(site.tables.deployments)], await read_rows(site)) == ([("shop",)], story.saved)

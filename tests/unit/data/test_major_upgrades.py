@@ -18,8 +18,9 @@ from zlayer.data.databases.major_upgrades_core import (
     narrow_change,
 )
 from zlayer.errors import ConflictError
-from zlayer.model.deployment import Command, Endpoint, ImageSpec, Service, Volume
+from zlayer.model.deployment import Command, Deployment, Endpoint, ImageSpec, Service, Volume
 from zlayer.model.image import ImageConfig
+from zlayer.model.roles import role_of
 from zlayer.model.storage.major_upgrades import DataFolder
 
 TOP, OLD = "/var/lib/postgresql", "/var/lib/postgresql/data"
@@ -140,6 +141,7 @@ def test_no_client_reaches_the_temporary_servers() -> None:
     found = change(server(16, **fields), server(17, **fields))
     reader = define_reader(found, "copy", "x", ()).services["db"]
     loader = define_loader(found, "copy", "x", (), "pg_cron").services["db"]
+    assert {role_of(Deployment(name="copy", services={"db": one})) for one in (reader, loader)} == {"temporary"}
     for copy in (reader, loader):
         assert (copy.is_offline, copy.endpoints) == (True, ())
         assert [word for word in copy.command.args if "listen" in word][-1] == "listen_addresses=127.0.0.1"

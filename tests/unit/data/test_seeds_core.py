@@ -7,7 +7,9 @@ import pytest
 
 from zlayer.config import SpecLimits
 from zlayer.data.databases.seeds_core import (
+    Recipe,
     choose_node,
+    define_server,
     estimate_bytes,
     find_recipes,
     plan_copies,
@@ -15,6 +17,7 @@ from zlayer.data.databases.seeds_core import (
 )
 from zlayer.errors import ConflictError
 from zlayer.model.node import NodeRecord
+from zlayer.model.roles import role_of
 from zlayer.model.storage.data import DataBackup, DataPart
 from zlayer.spec import parse
 
@@ -159,3 +162,9 @@ def test_a_seed_is_made_on_a_node_that_its_service_may_use() -> None:
 def test_a_seed_of_a_dump_takes_the_space_of_two_servers() -> None:
     recipe, backup = find_recipes("shop", {"shop": shop()})[0], backup_of("db", "postgres")
     assert estimate_bytes(recipe, backup) == 4 * backup.read_bytes
+
+
+def test_the_server_of_a_seed_is_temporary_and_a_branch_is_a_preview() -> None:
+    recipe = Recipe(base="shop", source="shop", service=shop().services["db"], job=None)
+    assert role_of(define_server("seed", recipe, "word", ())) == "temporary"
+    assert role_of(shop(branch="new-cart")) == "preview"

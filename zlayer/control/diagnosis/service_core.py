@@ -22,6 +22,7 @@ from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
+from zlayer.model.roles import role_of
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.workload import fingerprint
 
@@ -192,6 +193,9 @@ def _check_failure(observed: ObservedDeployment, name: str) -> Iterator[Conditio
 def _describe_no_replicas(survey: Survey, service: Service, scale: ScaleRecord) -> Condition:
     place = replace(survey.observed.place(service.name), count=max(1, service.initial_replicas))
     name, duration = place.service, survey.age(" for {}", scale.at)
+    if waits_for_data(scale) and role_of(survey.observed.record.spec) == "copy":
+        summary = f"{name} is a restored copy, and its data was lost with its machine"
+        return make_condition("lost-copy", place, summary, f"no replicas{duration}: a copy has no backups")
     if waits_for_data(scale):
         summary = f"{name} stays stopped until its data is restored"
         return make_condition("missing-data", place, summary, f"no replicas{duration}: {scale.reason}")

@@ -111,7 +111,9 @@ def _judge_service(
     is_paused = bool(pause)
     is_expected = is_paused or (is_changing and not is_crashing and not node and now < changed_at + CHANGE_S)
     count = f"{service.replicas} of {service.desired_replicas}"
-    if waits_for_data(service.scale):
+    if worst is not None and worst.kind == "lost-copy":
+        yield error(kind="service", severity="warning", summary=worst.summary, command=worst.fix)
+    elif waits_for_data(service.scale):
         summary = f"{name} stays stopped until its data is restored"
         yield error(kind="service", summary=summary, command=RESTORE_ALL)
     elif is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails

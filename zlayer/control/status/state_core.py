@@ -35,6 +35,7 @@ SERVICE_STATES: Mapping[str, DeploymentState] = {
     "stopped": "stopped",
     "no-replicas": "stopped",
     "missing-data": "stopped",
+    "lost-copy": "stopped",
     "not-rolled-out": "stopped",  # no record asks for replicas
     "replicas-starting": "deploying",
     "replicas-unready": "degraded",

@@ -27,7 +27,7 @@ from zlayer.model.deployment import (
     Volume,
     env_source,
 )
-from zlayer.model.storage.data import PROOF_LABEL
+from zlayer.model.storage.data import PROOF_LABEL, TEMPORARY_LABEL
 from zlayer.model.storage.host_folders import is_system_folder, with_named_folders
 from zlayer.model.text_references import fill_in
 
@@ -102,7 +102,7 @@ def restored_deployment(
         health=Health(image_check=not spec.like_docker),
         scale=FixedScale(replicas=1),
         update=Update(),
-        labels={},
+        labels={TEMPORARY_LABEL: "true"} if is_temporary else {},
         backup=BackupPolicy(schedule="never"),
         standby=None,
         copy_of=source,

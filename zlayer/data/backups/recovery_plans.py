@@ -29,7 +29,7 @@ from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import treatment_of
+from zlayer.model.roles import role_of, treatment_of
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
@@ -68,7 +68,15 @@ class RecoveryPlans:
         filled: dict[VolumeKey, str] = {}  # the bind mounts of the steps so far, each with its service
         for spec in self._list_affected(is_visible):
             await self._missing.update(spec.name)
-            is_read = bool(spec.branch) or await self._read_targets(spec.name)
+            if not treatment_of(spec).is_recovered:
+                if role_of(spec) == "preview":
+                    steps += self._plan_steps(spec, {})
+                elif role_of(spec) == "copy" and self._plan_steps(spec, {}):
+                    warnings.append(
+                        f"{spec.name} is a restored copy, and has no backups\n  try: zlayer down {spec.name}"
+                    )
+                continue
+            is_read = await self._read_targets(spec.name)
             if not is_read:
                 warnings.append(f"a target may have newer backups of {spec.name}: it cannot be read")
             facts, own_steps = await self._plan_deployment(spec, is_read=is_read)
@@ -105,7 +113,7 @@ class RecoveryPlans:
         unknown = await self._missing.update(deployment)
         if not (keys := select_mounted(spec, {*list_missing(cache, tables, deployment), *unknown})):
             return ()
-        is_read = bool(deployed.spec.branch) or await self._read_targets(deployment)
+        is_read = not treatment_of(deployed.spec).is_recovered or await self._read_targets(deployment)
         name, offers = f"{deployed.spec.name}/{service}", self._read_offers(deployed.spec)
         volumes = [choose_source(deployed.spec.name, self._describe_volume(key), offers) for key in keys]
         places = {one.name: _describe_place(one, is_read=is_read) for one in volumes}
@@ -126,7 +134,7 @@ class RecoveryPlans:
             return ""
         name, is_read = deployed.spec.name, True
         is_recovery = self._later_backups.is_unread(name) or list_missing(self._cache, self._tables, name)
-        if is_recovery and not deployed.spec.branch:
+        if is_recovery and treatment_of(deployed.spec).is_recovered:
             is_read = False
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LISTING_S):
@@ -180,9 +188,7 @@ class RecoveryPlans:
 
     async def _plan_deployment(self, spec: Deployment, *, is_read: bool) -> tuple[DataFacts, Sequence[RecoveryStep]]:
         """Return the facts as the first restore will find them, and the steps. `is_read`: all targets were."""
-        targets: Sequence[str] = ()
-        if not spec.branch:  # also drops the records of backups that the targets have lost
-            targets, _ = await self._recoveries.list_readable(spec.name)
+        targets, _ = await self._recoveries.list_readable(spec.name)  # drops the backups that the targets have lost
         spec = self._find_spec(spec)
         facts = self._facts.read(spec.name, targets)
         # A restore takes what the readable targets have. If they lack a volume, it names the other target

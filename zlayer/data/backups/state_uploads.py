@@ -28,7 +28,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
-from zlayer.model.roles import treatment_of
+from zlayer.model.roles import role_of, treatment_of
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
@@ -194,10 +194,10 @@ class StateUploads:
         return self._list_homes(), [set(self._cache.snapshot(table, partial=True)) for table in self._access]
 
     def _list_homes(self) -> object:
-        """Return the nodes of the volumes that are not on this server. Previews have no backups."""
+        """Return the nodes of the volumes that are not on this server. A recovery needs no others."""
         cache, tables = self._cache, self._tables
         specs = (record.value.spec for record in cache.snapshot(tables.deployments).values())
-        lasting = {spec.key for spec in specs if treatment_of(spec).is_backed_up}
+        lasting = {spec.key for spec in specs if role_of(spec) in ("app", "standby")}
         homes = {key: record.value.node for key, record in cache.snapshot(tables.volumes).items()}
         return {
             key: node

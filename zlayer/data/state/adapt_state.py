@@ -15,7 +15,6 @@ from zlayer.base.paths import Paths
 from zlayer.config import Config
 from zlayer.data.backups.data_core import unprotected_services
 from zlayer.data.backups.recovery_plan_core import list_written
-from zlayer.data.databases.major_upgrades_core import READER
 from zlayer.data.state.folders_core import FolderFacts, find_saved_bytes, lacks_data
 from zlayer.data.state.machine_folders import are_local, inspect_folder
 from zlayer.data.state.rehearsal import leave_production
@@ -205,14 +204,11 @@ async def _put_aside(tables: Tables, node: NodeId, volumes: Path, now: float) ->
 
 
 async def _read_services(tables: Tables) -> Services:
-    """Return the services that may need data. The leader removes the copies of interrupted operations."""
-    copies = {one.value.kept[0] for one in await tables.data_restores.all() if one.value.is_loading}
-    for upgrade in await tables.data_upgrades.all():
-        copies |= {upgrade.value.exchanges[0].kept[0] + end for end in ("", READER)}
+    """Return the services that may need data. The leader removes the temporary ones of interrupted operations."""
     return {
         (record.key[0], name): service
         for record in await tables.deployments.all()
-        if treatment_of(record.value.spec).is_lasting and not (record.key[0] in copies or record.value.deleting)
+        if treatment_of(record.value.spec).is_lasting and not record.value.deleting
         for name, service in record.value.spec.services.items()
         if service.rtype == "service" or _has_backups(record.value.spec, service)
     }

@@ -90,6 +90,7 @@ KINDS: Mapping[str, Kind] = {
     # What operators and the file ask for
     "not-rolled-out": Kind("wanted", "waits"),
     "missing-data": Kind("wanted", "wrong", _RESTORE + "; to start it without a restore: zlayer start {p.service}"),
+    "lost-copy": Kind("wanted", "off", "zlayer down {p.deployment}"),
     "stopped": Kind("wanted", "off", "zlayer scale {p.service} {p.count}"),
     "no-replicas": Kind("wanted", "off", "zlayer scale {p.service} {p.count}"),
     "asleep-stopped": Kind("wanted", "note"),

@@ -30,6 +30,7 @@ UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a 
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
 GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
+TEMPORARY_LABEL = "zlayer.temporary"  # of the servers that load a dump for a restore, or take part in an upgrade
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
 NO_TARGET = "there is no target for backups of data yet"
 NO_REPOSITORY = "Is there a repository at the following location?"  # a message of restic
@@ -448,9 +449,9 @@ def is_proof(deployment: Deployment) -> bool:
 
 
 def is_temporary(deployment: Deployment) -> bool:
-    """Return whether zlayer runs a deployment only for a proof or a seed. It is neither listed nor reported."""
+    """Return whether zlayer runs a deployment only during a proof, a seed, a restore or an upgrade. See `role_of`."""
     copies = (service for service in deployment.services.values() if service.copy_of)
-    return any(PROOF_LABEL in service.labels or SEED_LABEL in service.labels for service in copies)
+    return any(label in service.labels for service in copies for label in (PROOF_LABEL, SEED_LABEL, TEMPORARY_LABEL))
 
 
 def restored_name(deployment: str) -> str:

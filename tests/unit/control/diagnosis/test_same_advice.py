@@ -149,6 +149,10 @@ CASES: dict[str, tuple[Shop, str]] = {
     "completed": (with_replica(ended("exited with code 0", code=0) | {"is_completed": True}), ""),
     "not-rolled-out": (Shop(WEB).change(record=Shop(service("api"), WEB).observed.record), ""),
     "missing-data": (without_replicas(waiting_scale(None, 9.0)), "zlayer restore --all"),
+    "lost-copy": (
+        Shop(replace(WEB, copy_of="blog")).change(scales={"web": waiting_scale(None, 9.0)}, views={"web": []}),
+        "zlayer down shop",
+    ),
     "stopped": (without_replicas(ScaleRecord(wanted=0, by="operator", reason="", at=9.0)), "scale shop/web 1"),
     "no-replicas": (without_replicas(ScaleRecord(wanted=0, by="spec", reason="", at=9.0)), "scale shop/web 1"),
     "asleep-stopped": (without_replicas(ScaleRecord(wanted=0, by="demand", reason="", at=9.0, wakes_to=1)), ""),
@@ -304,6 +308,7 @@ STATES = {
     "stopped": "stopped",
     "no-replicas": "stopped",
     "missing-data": "stopped",
+    "lost-copy": "stopped",
     "replicas-starting": "deploying",
     "replicas-unready": "degraded",
     "completed": "ready",
