@@ -23,7 +23,7 @@ from zlayer.model.api import (
     Verdict,
 )
 from zlayer.model.diagnosis.former_messages_core import without_advice
-from zlayer.model.verdict_core import is_held_job, judge_revision, judge_service
+from zlayer.model.verdict_core import awaits_missing_data, judge_revision, judge_service
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
@@ -120,7 +120,7 @@ def wait_for_replicas(
 
     Without `timeout_s`, waits until the node has decided that the revision failed. After a roll-back, also waits up to
     `ROLL_BACK_S` until the earlier revision serves. `is_deploy`: the caller has made the revision, so it fails at once
-    if its replicas may wait for a job that waits for missing data. Raises DeployFailedError, TimedOutError.
+    if its replicas wait for a job or service that lacks its data. Raises DeployFailedError, TimedOutError.
     """
     state: DeploymentProgress | None = None
     started_at, deadline = time.monotonic(), ReadinessDeadline(revision)
@@ -129,7 +129,7 @@ def wait_for_replicas(
         now = time.monotonic()
         if is_decided(state, revision):
             break
-        if is_deploy and state.deployment.revision == revision and any(map(is_held_job, state.services)):
+        if is_deploy and state.deployment.revision == revision and awaits_missing_data(state.services):
             verdict = verdict_of(state)
             raise DeployFailedError(verdict.summary, why=verdict.cause, fix=verdict.fix)
         # With `timeout_s`, the caller may still free a port that is in use, but not for the whole of a long timeout

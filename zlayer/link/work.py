@@ -595,6 +595,7 @@ class CleanRepository(Call[None], frozen=True, kw_only=True):
 
     repository: Repository
     snapshots: tuple[str, ...]
+    waits: bool = True  # while the repository is locked
 
 
 class CheckTarget(Call[float], frozen=True, kw_only=True):

@@ -246,8 +246,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                         yield chunk
             case w.ReadBackup(repository=repository, snapshot=snapshot):
                 yield await self._data.read_content(repository, snapshot)
-            case w.CleanRepository(repository=repository, snapshots=snapshots):
-                await self._data.clean(repository, snapshots)
+            case w.CleanRepository(repository=repository, snapshots=snapshots, waits=waits):
+                await self._data.clean(repository, snapshots, waits=waits)
             case w.CreateRepository(repository=repository):
                 await self._data.create_repository(repository)
             case w.OpenRepository(repository=repository):

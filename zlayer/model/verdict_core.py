@@ -36,6 +36,13 @@ def is_held_job(service: ServiceDetails) -> bool:
     return service.rtype == "job" and service.status == "stopped"
 
 
+def awaits_missing_data(services: Sequence[ServiceDetails]) -> bool:
+    """Return whether a rollout cannot end, because a run or a service needs a service that waits for its data."""
+    stopped = {service.name for service in services if waits_for_data(service.scale)}
+    dependents = (service for service in services if service.name not in stopped and stopped & {*service.depends})
+    return any(map(is_held_job, services)) or any(service.status in ("pending", "deploying") for service in dependents)
+
+
 def _rank(verdict: Verdict) -> tuple[int, bool]:
     return ("failed", "waiting", "good").index(verdict.state), not verdict.is_overdue
 

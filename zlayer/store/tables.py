@@ -66,7 +66,7 @@ from zlayer.model.security.secrets import SealedSecret, SecretRecord, SecretValu
 from zlayer.model.security.sign_in import GrantRecord, ProviderRecord, SessionRecord
 from zlayer.model.storage.backups import BackupKeyRecord, BackupRecord
 from zlayer.model.storage.continuous import ContinuousRecord
-from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, TargetRecord
+from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, StateDelay, TargetRecord
 from zlayer.model.storage.former_data import FormerRecord
 from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.major_upgrades import UpgradeRecord
@@ -157,6 +157,7 @@ class Tables:
         self.data_repositories = Records(store, "data/repositories", RepositoryRecord)
         self.data_backups = Records(store, "data/backups", DataBackup)
         self.data_plans = Records(store, "data/plans", DataPlan)
+        self.state_delays = Records(store, "data/state-delays", StateDelay)
         self.data_continuous = Records(store, "data/continuous", ContinuousRecord, ignored=b'"policy":null,')
         self.data_restores = Records(store, "data/restores", RestoreRecord)
         self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
@@ -235,6 +236,7 @@ class Tables:
             self.data_targets,
             self.data_backups,
             self.data_plans,
+            self.state_delays,
             self.data_continuous,
             self.data_restores,
             self.data_upgrades,

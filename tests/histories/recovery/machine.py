@@ -136,6 +136,7 @@ class Machine(Node):
         self.slots: dict[int, dict[str, int]] = {}  # by inode
         self.logs: dict[int, list[int]] = {}  # the same
         self.is_older = False  # it reads messages as zlayer 0.3.0 does
+        self.forbidden: set[tuple[str, ...]] = set()  # bind mounts that its settings do not allow
         self.is_disk_slow = False  # checks for files time out
         self.data = NodeData(self.paths, None, None)
         self._runner = WorkRunner(node=name, runtime=None, wake_and_wait=None, log_path=None, data=self.data)
@@ -185,7 +186,8 @@ class Machine(Node):
                 if kind == "RestoreVolume":
                     self.open(work.volume).fill_from(saved)
             case "FindFillable":
-                answer = [key for key in work.volumes if work.overwrites or not has_files(self.write_folder(key))]
+                allowed = (key for key in work.volumes if key not in self.forbidden)
+                answer = [key for key in allowed if work.overwrites or not has_files(self.write_folder(key))]
             case "MeasureVolumes":
                 await asyncio.sleep(2 * STEP_S)
                 folders = map(self.write_folder, work.volumes)

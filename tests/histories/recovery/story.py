@@ -83,9 +83,9 @@ class Story:
         self.moment: tuple[float, set[int]] | None = None
         self.state_file: tuple[Path, SealingKey, object] | None = None
 
-    def new_machine(self, name: str = SERVER) -> Machine:
+    def new_machine(self, name: str = SERVER, *, is_prepared: bool = True) -> Machine:
         machine = Machine(name, self._folder / str(next(self._numbers)))
-        if self.sites and name == SERVER:
+        if is_prepared and self.sites and name == SERVER:
             draw_folders(machine, {DATA, *(FILES[one] for one in self.app)}, self._disk_chance, may_copy=False)
         return machine
 

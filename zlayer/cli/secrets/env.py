@@ -214,7 +214,9 @@ def _wait(client: ApiClient, revision: VariablesRevision) -> DeploymentProgress:
     from zlayer.client.deploy import wait_for_verdict
 
     with client.restarts.tolerate(None):
-        state = wait_for_revision(client, revision.deployment, revision.revision, timeout_s=None, is_erased=True)
+        state = wait_for_revision(
+            client, revision.deployment, revision.revision, timeout_s=None, is_erased=True, is_deploy=True
+        )
         wait_for_verdict(client, state, timeout_s=None)
     return state
 

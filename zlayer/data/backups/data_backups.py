@@ -436,10 +436,11 @@ class DataBackups:
         """Change the plan of a service, if it has a schedule."""
         await self._cache.update(self._tables, self._tables.data_plans, key, change)
 
-    async def remove(self, backups: Sequence[DataBackup]) -> None:
+    async def remove(self, backups: Sequence[DataBackup], *, waits: bool = True) -> None:
         """Remove backups of one service from their target. They are no longer listed even if that fails.
 
-        Raises ConflictError when no node has the service's data, DataBackupError, UnreachableError.
+        `waits`: while the repository is locked. Raises ConflictError when no node has the service's data,
+        DataBackupError, UnreachableError.
         """
         records = self._tables.data_backups
         keys = {backup.id: (*service_key(backup.deployment, backup.service), backup.id) for backup in backups}
@@ -456,7 +457,7 @@ class DataBackups:
             node = self._node_for_removal(there[0])
             snapshots = [part.snapshot for backup in there for part in (*backup.parts, *backup.files)]
             snapshots += [backup.content for backup in there]
-            await self._nodes.ask(node, CleanRepository(repository=repository, snapshots=tuple(snapshots)))
+            await self._nodes.ask(node, CleanRepository(repository=repository, snapshots=tuple(snapshots), waits=waits))
             await self._cache.write(self._tables, (), [records.op_delete(keys[backup.id]) for backup in there])
 
     def _node_for_removal(self, backup: DataBackup) -> NodeId:

@@ -26,6 +26,7 @@ from zlayer.model.storage.data import (
     PROOF_LABEL,
     QUERY_FAILED,
     QUERY_NOT_TRUE,
+    STATE,
     UNPROVEN_S,
     BackupContent,
     DataBackup,
@@ -34,6 +35,7 @@ from zlayer.model.storage.data import (
     ExchangedVolume,
     Proof,
     RestoreRecord,
+    StateDelay,
 )
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -61,6 +63,7 @@ QUICK_RETRIES = 3  # within 15 minutes; then once an hour
 QUICK_RETRY_S = 300.0
 RETRY_S = 3600.0
 _SILENT_NODE = re.compile(r"\bnode \S+ does not answer")  # asking the node again is cheap, so the retries stay quick
+STATE_LATE_S = 600.0
 LATE_SCHEDULES = 1.5  # a backup that is older than this many intervals is late
 
 
@@ -375,6 +378,26 @@ def find_data_problems(plans: Mapping[tuple[str, ...], DataPlan], now: float) ->
         for (deployment, service), plan in sorted(plans.items())
         if (problem := _find_problem(deployment, service, plan, now)) is not None
     )
+
+
+def find_state_delay(delays: Mapping[str, StateDelay], now: float) -> tuple[DataProblem, ...]:
+    """Return a problem if a changed state has been on its way to a target for too long. `delays`: by target."""
+    late = {target: delay for target, delay in sorted(delays.items()) if now >= delay.since + STATE_LATE_S}
+    if not late:
+        return ()
+    since = min(delay.since for delay in late.values())
+    cause = next(filter(None, (delay.problem for delay in late.values())), "")
+    cause = cause or "the upload still runs, or waits for the lock of a killed restic, which ends after 30 minutes"
+    problem = DataProblem(
+        deployment=CLUSTER_REPOSITORY,
+        service=STATE,
+        kind="late",
+        since=since + STATE_LATE_S,
+        message=f"its last changes have not reached {', '.join(late)}, so a recovery would get older secrets and "
+        f"deployments: {cause}",
+        fix="zlayer backup create",
+    )
+    return (problem,)
 
 
 def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> DataProblem | None:

@@ -17,6 +17,7 @@ from zlayer.data.backups.data_core import (
     definition_of,
     expired_backups,
     find_data_problems,
+    find_state_delay,
     is_proof_due,
     new_plan,
     next_attempt,
@@ -28,7 +29,7 @@ from zlayer.data.backups.recovery_core import has_present_data
 from zlayer.data.backups.state_uploads import KEY as STATE_KEY
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import BackupPolicy, Deployment
-from zlayer.model.storage.data import FILE_METHODS, DataPlan
+from zlayer.model.storage.data import FILE_METHODS, DataPlan, StateDelay
 from zlayer.model.storage.data_summary import DataSummary
 from zlayer.store import Operation, Tables, WatchCache, service_key
 
@@ -111,6 +112,8 @@ class DataSchedule:
         """Return the state of all scheduled backups. Raises StoreUnavailableError."""
         plans = self.plans()
         problems = find_data_problems(plans, self._clock.now())
+        if all((problem.deployment, problem.service) != STATE_KEY for problem in problems):
+            problems += find_state_delay(self._list_state_delays(), self._clock.now())
         has_default = self._backups.targets.default_policy is not None
         unprotected = [
             f"{record.value.spec.name}/{service}"
@@ -139,6 +142,13 @@ class DataSchedule:
             leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
             has_backups=bool(self._cache.snapshot(self._tables.data_backups) or continuous),
         )
+
+    def _list_state_delays(self) -> Mapping[str, StateDelay]:
+        targets, delays = (
+            self._cache.snapshot(self._tables.data_targets),
+            self._cache.snapshot(self._tables.state_delays),
+        )
+        return {key[0]: stored.value for key, stored in delays.items() if key in targets}
 
     def _is_recoverable(self, key: ServiceKey) -> bool:
         """Return whether each of the service's targets alone would bring its present data back."""
@@ -231,7 +241,7 @@ class DataSchedule:
         expired += lineage.select_removable(expired_backups(present, policy.keep, now), present, now)
         if expired:
             try:
-                await self._backups.remove(expired)
+                await self._backups.remove(expired, waits=False)  # all later backups would wait, too
             except ZlayerError as exc:  # tried again after the next backup
                 log.warning("expired backups not removed", extra={"service": "/".join(key), "why": str(exc)})
 

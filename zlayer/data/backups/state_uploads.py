@@ -23,13 +23,13 @@ from zlayer.data.backups.data_core import next_attempt, note_result
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.state.backups import Backups
-from zlayer.errors import DataBackupError, ImageNotFoundError, ZlayerError
+from zlayer.errors import DataBackupError, ImageNotFoundError, StoreError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
 from zlayer.model.roles import role_of, treatment_of
-from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository
+from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository, StateDelay
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
 from zlayer.store import CLUSTER, Records, Tables, WatchCache
@@ -78,6 +78,7 @@ class StateUploads:
             tables.deployments,
             tables.volumes,
             tables.lineage,
+            tables.state_delays,
         )
         self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next four
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
@@ -115,8 +116,12 @@ class StateUploads:
         await self._cache.write(self._tables, (plans.compare(stored),), (plans.op_put(KEY, result),))
 
     async def _is_behind(self, target: str) -> bool:
-        has_changed = self._urgent.get(target) != self._list_urgent()
+        has_changed = self._urgent.get(target) != self._list_urgent() or self._is_delayed(target)
         return has_changed or self._uploads.get(target) != await self._list_uploads(target)
+
+    def _is_delayed(self, target: str) -> bool:
+        """Return whether an upload has not ended; it may be that of another server, which has failed."""
+        return self._cache.find(self._tables.state_delays, target).value is not None
 
     async def copy(self, target: str) -> None:
         """Copy the state to a target, unless that has the present deployments, secrets and targets. Raises
@@ -127,28 +132,47 @@ class StateUploads:
         """Like `copy`. Return why the images were not copied: the state is copied all the same."""
         async with self._locks.setdefault(target, asyncio.Lock()):
             occasion, content, urgent = self._occasion(), self._content(), self._list_urgent()
+            if (self._occasions.get(target), self._contents.get(target)) != (occasion, content):
+                await self._note_delay(target)  # before the images, which may take long
             image_error, is_outdated = None, False
             try:
                 is_outdated = await self._copy_images(target, is_due=self._occasions.get(target) != occasion)
             except ZlayerError as exc:
                 what = f"uploaded images were not copied to {target}"
                 image_error = DataBackupError(what, why=exc.summary, fix=exc.fix)
-            is_outdated |= self._urgent.get(target) != urgent
+            is_outdated |= self._urgent.get(target) != urgent or self._is_delayed(target)
             if is_outdated or (self._occasions.get(target), self._contents.get(target)) != (occasion, content):
                 self._occasions.pop(target, None)
+                await self._note_delay(target)
                 try:
                     _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
                     tags = state_tags(self._targets.lineage, target, socket.gethostname())
                     repository = msgspec.structs.replace(repository, tags=(*repository.tags, *tags))
                     await self._save(repository)
                 except ZlayerError as exc:
+                    await self._note_delay(target, exc.summary)
                     what = f"the cluster's state was not copied to {target}"
                     raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
                 self._occasions[target], self._contents[target], self._urgent[target] = occasion, content, urgent
+                await self._end_delay(target)
                 if (former := self._repositories.get(target, repository)).address != repository.address:
                     self._moved[target] = former
                 self._repositories[target] = repository
             return image_error
+
+    async def _note_delay(self, target: str, problem: str = "") -> None:
+        """Store since when the target lacks the state, so that `status` on each server knows it, also after a kill."""
+        delays = self._tables.state_delays
+        with contextlib.suppress(StoreError):  # the upload matters more
+            stored = self._cache.find(delays, target).value
+            delay = stored or StateDelay(since=self._clock.now())
+            delay = msgspec.structs.replace(delay, problem=problem or delay.problem)
+            if delay != stored:
+                await self._cache.write(self._tables, (), (delays.op_put((target,), delay),))
+
+    async def _end_delay(self, target: str) -> None:
+        with contextlib.suppress(StoreError):  # `_is_behind` repeats the upload
+            await self._cache.write(self._tables, (), (self._tables.state_delays.op_delete((target,)),))
 
     async def _save(self, repository: Repository) -> None:
         async with contextlib.aclosing(self._backups.read_current()) as chunks:

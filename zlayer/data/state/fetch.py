@@ -49,7 +49,7 @@ async def fetch_branch(
     if not branch and len(branches) > 1:
         raise ConflictError(
             "the backups have a fork: several servers have continued this cluster, and nothing was restored",
-            why="one may be a drill, or a replaced server that has started again",
+            why="one may be a rehearsal, or a replaced server that has started again",
             fix="take the branch that was production:"
             + "".join(f"\n    {describe_branch(one)}\n      {command} {one.writer}" for one in branches),
         )
@@ -71,11 +71,11 @@ async def fetch_branch(
 
 
 def _name_alternatives(taken: Snapshot, states: Iterable[Snapshot], command: str) -> Iterator[str]:
-    """Yield lines for the operator. A drill after which production wrote nothing looks like a recovery."""
+    """Yield lines for the operator. A rehearsal after which production wrote nothing looks like a recovery."""
     others = [one for one in states if one.writer != taken.writer and taken.writer != FIRST_WRITER]
     if others:
         yield f"warning: the newest state is of a restored server: {describe_branch(find_branches([taken])[0])}"
-        yield "If that was only a drill, take production's last state instead:"
+        yield "If that was only a rehearsal, take production's last state instead:"
     for state in sorted(others, key=lambda one: one.at, reverse=True):
         yield f"  {describe_branch(find_branches([state])[0])}"
         yield f"    {command} {state.writer}"

@@ -64,6 +64,8 @@ class Succession(msgspec.Struct, frozen=True, kw_only=True):
                 )
                 sealed = ring.seal(msgspec.json.encode(source.credentials), place) if source.credentials else None
                 targets[name] = msgspec.structs.replace(targets[name], address=source.address, credentials=sealed)
+        for delay in await tables.state_delays.all():  # the upload of this state has stored it
+            await tables.state_delays.delete(delay.key)
         for name, record in targets.items():
             await records.put(
                 name, msgspec.structs.replace(record, is_unlisted=True, rivals=(), problem="", changed_at=now)

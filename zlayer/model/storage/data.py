@@ -88,6 +88,13 @@ class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy_until: float = 0.0
 
 
+class StateDelay(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/state-delays/TARGET`: the cluster's state has changed, and its upload to the target has not ended yet."""
+
+    since: float  # Unix seconds: the start of the first attempt
+    problem: str = ""  # why the last attempt failed
+
+
 class TargetRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Add a target, or change its address and credentials."""
 

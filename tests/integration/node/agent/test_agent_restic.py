@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -16,8 +16,10 @@ import pytest
 from rig.data.rest_target import PASSWORD, USER, rest_server
 from rig.data.small_disk import small_disk
 
+from zlayer.base.paths import Paths
 from zlayer.errors import DataBackupError
 from zlayer.model.storage.data import Repository
+from zlayer.node.agent import NodeData
 from zlayer.node.agent.data import restic as restic_module
 from zlayer.node.agent.data.restic import Restic
 
@@ -220,3 +222,34 @@ async def test_only_its_own_node_takes_a_lock_for_stale(tmp_path: Path, monkeypa
         restic_module.lock_as(node)
         await restic.prepare()
         assert len(list(locks.iterdir())) == left
+
+
+async def test_the_lock_of_a_killed_leader_delays_no_upload_of_the_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def upload(content: bytes) -> None:
+        async def chunks() -> AsyncIterator[bytes]:
+            yield content
+
+        async with asyncio.timeout(restic_module.LOCKED_S / 4):
+            await data.save_state(place, chunks())
+
+    monkeypatch.setattr(restic_module, "_as_node", [])
+    monkeypatch.setattr("zlayer.node.agent.data.node_data.expired_states", lambda states, *_: states[:-1])
+    place, locks = repository(str(tmp_path / "cluster")), tmp_path / "cluster" / "locks"
+    restic, data = Restic(place, tmp_path / "cache"), NodeData(Paths(tmp_path, tmp_path, tmp_path), None, None)
+    restic_module.lock_as("former")
+    await restic.prepare(may_create=True)
+    await upload(b"first")
+    async with restic.save("a.dump", ()) as saving:
+        await saving.write(bytes(4 << 20))  # more than the pipe takes, so restic has its lock
+        os.kill(saving.pid, signal.SIGKILL)
+        await saving._child.wait()
+    restic_module.lock_as("leader")
+    await upload(b"second")
+    assert (len(await restic.list()), len(list(locks.iterdir()))) == (2, 1)
+    restic_module.lock_as("former")  # for which the lock is stale
+    await upload(b"third")
+    assert not list(locks.iterdir())
+    await upload(b"fourth")
+    assert len(await restic.list()) == 1

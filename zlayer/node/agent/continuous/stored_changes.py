@@ -18,7 +18,7 @@ from zlayer.model.storage.histories_core import (
 )
 from zlayer.model.storage.lineage_core import Stamped
 from zlayer.node.agent.continuous.uploads_core import DAY_S, expired_bases, spare_pieces
-from zlayer.node.agent.data.restic import Restic
+from zlayer.node.agent.data.restic import LOCKED_S, Restic
 from zlayer.node.agent.data.snapshots_core import Snapshot
 
 PIECE_STALL_S = 60.0  # another attempt costs little, and may get a connection that works
@@ -84,7 +84,8 @@ class StoredChanges:
     async def expire_bases(self, keep_s: float, now: float) -> None:
         """Remove the bases that are no longer needed. No base of the service may be in the making."""
         await self.read_bases()
-        await self._remove_bases(self.find_expired(keep_s, now))
+        # The next base waits meanwhile; see `_remove_pieces`
+        await self._remove_bases(self.find_expired(keep_s, now), locked_s=1.0)
 
     async def compact(self, keep_s: float, now: float) -> None:
         """Remove the pieces that are no longer needed. No piece may be in the making."""
@@ -96,11 +97,11 @@ class StoredChanges:
         await self._remove_bases(self.bases)
         await self._remove_pieces(self.pieces)
 
-    async def _remove_bases(self, bases: list[Base]) -> None:
+    async def _remove_bases(self, bases: list[Base], *, locked_s: float = LOCKED_S) -> None:
         if snapshots := self._halves | {one: base for base in bases for one in (base.content, base.snapshot)}:
             self.bases, self._halves = [base for base in self.bases if base not in bases], {}
             self._find_runs()
-            await self.base_restic.forget(snapshots)
+            await self.base_restic.forget(snapshots, locked_s=locked_s)
 
     async def _remove_pieces(self, pieces: list[Piece]) -> None:
         if snapshots := {piece.snapshot: piece for piece in pieces}:

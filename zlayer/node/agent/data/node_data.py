@@ -46,7 +46,7 @@ from zlayer.node.agent.data.folder_fills import FolderFills
 from zlayer.node.agent.data.foreign_load import ForeignLoad
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
-from zlayer.node.agent.data.restic import Restic
+from zlayer.node.agent.data.restic import LOCKED_S, Restic
 from zlayer.node.agent.data.snapshots_core import (
     CONTENT_TAG,
     Snapshot,
@@ -332,9 +332,9 @@ class NodeData:
         databases = (await run_in_volume_thread(find_data_files, folder)).databases if folder is not None else ()
         return tuple(path for path in databases if not path.endswith(POSTGRES_LOCK))
 
-    async def clean(self, repository: Repository, snapshots: Sequence[str]) -> None:
+    async def clean(self, repository: Repository, snapshots: Sequence[str], *, waits: bool = True) -> None:
         """Remove these snapshots, those of interrupted backups, and the data that only they use. Raises
-        DataBackupError."""
+        DataBackupError; unless it `waits`, also at once if the repository is locked."""
         restic = self._restic(repository)
         await restic.prepare()
         stored = await restic.list()
@@ -342,7 +342,7 @@ class NodeData:
         named = [snapshot for snapshot in stored if snapshot.id.startswith(tuple(snapshots))]
         removed = {snapshot.owner for snapshot in named if CONTENT_TAG in snapshot.tags}
         unwanted |= {snapshot.id for snapshot in (*named, *(one for one in stored if one.owner in removed))}
-        await restic.forget({one.id: one for one in stored if one.id in unwanted})
+        await restic.forget({one.id: one for one in stored if one.id in unwanted}, locked_s=LOCKED_S if waits else 0.0)
 
     async def save_state(self, repository: Repository, chunks: AsyncIterator[bytes]) -> None:
         """Store a backup of the cluster's state, and remove old ones. Raises DataBackupError, MissingToolError."""
@@ -354,7 +354,8 @@ class NodeData:
             stored, now = await saving.finish_saving(), time.time()
         new = Snapshot(id=stored.snapshot, time=datetime.fromtimestamp(now, UTC), tags=(STATE, *repository.tags))
         expired = expired_states((*listed, new), repository.lineage, now)
-        await restic.forget({one.id: one for one in expired if one is not new})
+        async with restic.unless_locked():  # the next upload would wait for this one
+            await restic.forget({one.id: one for one in expired if one is not new}, locked_s=0.0)
 
     async def list_snapshots(self, repository: Repository) -> Sequence[Snapshot]:
         """See the function of this name."""
@@ -418,7 +419,8 @@ class NodeData:
             stored = await saving.finish_saving()
         if b"".join([piece async for piece in restic.stream(stored.snapshot, TEST_FILE)]) != content:
             raise DataBackupError("the target returned other data than was written")
-        await restic.run("forget", "--prune", stored.snapshot)
+        async with restic.unless_locked():  # then a kilobyte stays
+            await restic.run("forget", "--prune", stored.snapshot, locked_s=0.0)
         return time.monotonic() - started_at
 
     def _restic(self, repository: Repository) -> Restic:

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import fcntl
 import hashlib
+import logging
 import os
 import re
 import shutil
@@ -40,6 +41,8 @@ from zlayer.node.agent.data.restic_core import (
 )
 from zlayer.node.agent.data.snapshots_core import Snapshot
 from zlayer.node.agent.data.storage_core import escape
+
+log = logging.getLogger(__name__)
 
 STALL_S = 300.0  # restic waits without limit for a target that accepts connections and does not answer
 CHECK_EVERY_S = 5.0
@@ -219,6 +222,18 @@ class Restic:
         lineage, now = self._repository.lineage, time.time()
         if allowed := sorted(name for name, one in listed.items() if lineage.may_remove(one, now)):
             await self.run("forget", "--prune", *allowed, locked_s=locked_s)
+
+    @contextlib.asynccontextmanager
+    async def unless_locked(self) -> AsyncIterator[None]:
+        """Give up a removal with `locked_s=0` if the repository is locked, as by a killed server. `unlock` removes only
+        the locks that restic calls stale, so a later removal succeeds."""
+        try:
+            yield
+        except DataBackupError as exc:
+            if LOCKED not in exc.why:
+                raise
+            log.info("nothing removed from a locked repository", extra={"why": exc.why})
+            await self.run("unlock", locked_s=0.0)
 
     async def restore(self, snapshot: str, folder: Path) -> None:
         """Write a snapshot's files to a folder that nothing else uses, with holes in place of zeros. Raises

@@ -48,7 +48,8 @@ class TargetImages:
                 await self._images.uploaded.write_layout(uploads, self._staging / LAYOUT)
                 await restic.save_folder(self._staging / LAYOUT, (IMAGES_TAG, content), leave_out=(), is_live=False)
         expired = expired_images(snapshots)
-        await restic.forget({one.id: one for one in snapshots if one.id in expired})
+        async with restic.unless_locked():  # the upload of the state waits for this
+            await restic.forget({one.id: one for one in snapshots if one.id in expired}, locked_s=0.0)
 
     async def restore(self, repository: Repository, state: str = "") -> dict[Upload, str]:
         """Store the images of the snapshot `state`, by default the newest one, on this node. Return for each why it
