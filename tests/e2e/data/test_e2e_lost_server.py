@@ -75,15 +75,16 @@ def test_a_confirmed_start_gives_the_data_up_and_names_its_backup(node: Instance
 
 
 @pytest.mark.long
-def test_the_client_of_the_last_release_recovers_a_new_server(node: Instance, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("release", "commit"), [("0.5.0", "b7a8672b"), ("0.6.0", "a04b4e246")])
+def test_an_earlier_client_recovers_a_new_server(node: Instance, tmp_path: Path, release: str, commit: str) -> None:
     lose_server_with_files(node)
-    unpack_source(tmp_path, "b7a8672b")
+    unpack_source(tmp_path, commit)
     client = [sys.executable, "-m", "zlayer", "--socket", str(node.socket)]
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([*client, *words], cwd=tmp_path, capture_output=True, text=True, timeout=200, check=False)
 
-    assert "0.5.0" in run("--version").stdout
+    assert release in run("--version").stdout
     assert run("start", "shop/web").returncode == 1
     restored = run("restore", "--all")
     assert (restored.returncode, "shop/web runs with the data of" in restored.stdout) == (0, True), restored.stderr

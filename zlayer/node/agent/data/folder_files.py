@@ -61,6 +61,16 @@ def remove_files(folder: Path) -> None:
             remove_entry(name, root)
 
 
+def put_all_aside(folder: Path, former: str) -> None:
+    """Move a volume's files to its new subfolder `former`, which gets the volume's owner and mode."""
+    with open_folder(folder) as root, _make_path(root, (former,)) as aside:
+        for name in _list_entries(root):
+            os.rename(name, name, src_dir_fd=root, dst_dir_fd=aside)
+        status = os.fstat(root)
+        os.fchown(aside, status.st_uid, status.st_gid)
+        copy_attributes(root, aside, status)
+
+
 def place_staged(folder: Path, former: str, *, is_exact: bool = False) -> bool:
     """Move the restored files to their places. Return whether the subfolder `former` has got replaced files.
 

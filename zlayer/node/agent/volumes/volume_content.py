@@ -200,12 +200,11 @@ def has_foreign_disk(folder: Path) -> bool:
 
 
 def occupied_disk_error(folder: Path) -> ConflictError:
-    """Return the error for a volume on another disk whose files would have to become a former copy."""
+    """Return the error for a volume whose files would have to become a former copy, but are on a mounted disk."""
     return ConflictError(
-        "the volume's folder is on another disk, and has files",
+        "another disk is mounted at the volume's folder, and has files",
         why="zlayer cannot keep them as a former copy",
-        fix=f"`zlayer stop` the services that run on the volume, move everything but lost+found out of {folder}, "
-        "and repeat this",
+        fix=f"move everything but lost+found out of {folder}, and repeat this",
     )
 
 
