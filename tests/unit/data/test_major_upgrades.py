@@ -20,8 +20,8 @@ from zlayer.data.databases.major_upgrades_core import (
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Command, Deployment, Endpoint, ImageSpec, Service, Volume
 from zlayer.model.image import ImageConfig
-from zlayer.model.roles import role_of
 from zlayer.model.storage.major_upgrades import DataFolder
+from zlayer.model.storage.roles import role_of
 
 TOP, OLD = "/var/lib/postgresql", "/var/lib/postgresql/data"
 DATA = ("shop", "data")

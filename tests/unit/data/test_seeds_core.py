@@ -17,8 +17,8 @@ from zlayer.data.databases.seeds_core import (
 )
 from zlayer.errors import ConflictError
 from zlayer.model.node import NodeRecord
-from zlayer.model.roles import role_of
 from zlayer.model.storage.data import DataBackup, DataPart
+from zlayer.model.storage.roles import role_of
 from zlayer.spec import parse
 
 UNCONNECTED_JOB = {"rtype": "job", "image": {"name": "a:1"}, "job": {"on_deploy": "register"}}

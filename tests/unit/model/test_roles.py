@@ -8,8 +8,8 @@ import pytest
 from zlayer.config import SpecLimits
 from zlayer.data.backups.copies_core import restored_deployment, started_deployment
 from zlayer.data.standby.standby_core import standby_deployment
-from zlayer.model.roles import TREATMENTS, DeploymentRole, find_original, role_of, treatment_of
 from zlayer.model.storage.data import PROOF_LABEL, SEED_LABEL, TEMPORARY_LABEL
+from zlayer.model.storage.roles import TREATMENTS, DeploymentRole, find_original, role_of, treatment_of
 from zlayer.spec import parse
 
 TEXT = "version: v1\ndeployment: shop\nservices: {db: {postgres: 17}}"

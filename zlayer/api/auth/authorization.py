@@ -13,7 +13,7 @@ from zlayer.data import restored_name
 from zlayer.errors import ForbiddenError, NotFoundError, UnauthorizedError
 from zlayer.link.in_process import FORWARDED_CALLER
 from zlayer.model.deployment import Deployment
-from zlayer.model.roles import find_original, role_of
+from zlayer.model.storage.roles import find_original, role_of
 from zlayer.security.access import EVERYBODY, PRINCIPAL, ROLES, Principal
 from zlayer.spec import parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY

@@ -14,7 +14,7 @@ from zlayer.control.admission.caller_limits_core import find_shared_hosts
 from zlayer.control.admission.outside_names_core import OUTSIDE, find_outside_names
 from zlayer.model.deployment import Deployment, Endpoint, Service
 from zlayer.model.records import DeletedRecord
-from zlayer.model.roles import role_of
+from zlayer.model.storage.roles import role_of
 
 MAX_DELETED = 200  # the newest records are kept: the watch cache holds them all
 

@@ -14,8 +14,8 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import AdmissionRecord
-from zlayer.model.roles import treatment_of
 from zlayer.model.security.variables import VariableOwner, VariablesRevision
+from zlayer.model.storage.roles import treatment_of
 from zlayer.store import ADMISSION, CLUSTER, Compare
 
 

@@ -22,8 +22,8 @@ from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
-from zlayer.model.roles import role_of
 from zlayer.model.storage.missing_data_core import waits_for_data
+from zlayer.model.storage.roles import role_of
 from zlayer.model.workload import fingerprint
 
 REPLICA_STEPS = ("replica", "node", "start", "process", "health", "routing")

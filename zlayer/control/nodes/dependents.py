@@ -18,7 +18,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.edge.dns_zones import TTL_S
 from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import treatment_of
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volumes import bound_volumes, volume_name
 from zlayer.store import find_operation, replica_views, service_key

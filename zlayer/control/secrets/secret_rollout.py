@@ -12,8 +12,8 @@ from zlayer.config import RolloutLimits
 from zlayer.control.admission.admission import Admission
 from zlayer.control.secrets.secrets_core import uses_older_version
 from zlayer.errors import ConflictError
-from zlayer.model.roles import treatment_of
 from zlayer.model.security.secrets import SecretRecord
+from zlayer.model.storage.roles import treatment_of
 from zlayer.store import Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)

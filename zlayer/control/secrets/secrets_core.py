@@ -15,8 +15,8 @@ from zlayer.model.deployment import IN_ENDPOINT, Deployment, environment_deploym
 from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import DeploymentRecord, RevisionRecord
-from zlayer.model.roles import find_original, treatment_of
 from zlayer.model.security.secrets import SecretRecord, describe_preview_readers, generated_prefix
+from zlayer.model.storage.roles import find_original, treatment_of
 from zlayer.model.storage.stored_passwords import live_passwords
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written

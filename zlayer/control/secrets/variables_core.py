@@ -11,9 +11,9 @@ import msgspec
 
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.records import RevisionRecord
-from zlayer.model.roles import treatment_of
 from zlayer.model.security.secrets import SecretRecord, StoredVariable
 from zlayer.model.security.variables import VariableOwner, VariableView
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.written_data import find_database
 from zlayer.spec import describe_variables
 from zlayer.spec.reference import BUILT_REGISTRY

@@ -28,8 +28,8 @@ from zlayer.model.ids import NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.missing_data_core import waits_for_data
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import Records, Tables, WatchCache, replica_views, revision_key, run_views, service_key, views_of
 

@@ -20,6 +20,7 @@ from zlayer.daemon.installation.instance import InstanceLock
 from zlayer.daemon.installation.owner import check_installation
 from zlayer.daemon.installation.runtime_choice import SEARCH_PATH, RuntimeChoice, read_choice
 from zlayer.errors import AlreadyRunningError, HostError
+from zlayer.node.agent import disk_image_path
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.dataplane import DataPlane
 from zlayer.node.network import NodeNetwork
@@ -75,7 +76,9 @@ async def remove_node(config: Config, *, keep_data: bool) -> list[str]:
         network.close()
         removed.append("links, addresses, routes and rules removed")
         for place in find_mounts_below(paths.volumes):
-            await run(["umount", str(place)], timeout_s=UNMOUNT_TIMEOUT_S)
+            # An operator's disk stays with the data: else a node would write below it, and the next boot hide that
+            if not keep_data or disk_image_path(place).exists():
+                await run(["umount", str(place)], timeout_s=UNMOUNT_TIMEOUT_S)
         enrolment = None if keep_data else read_enrolment(paths.enrolment)
         for folder, mark in marks.items():
             removed.append(await asyncio.to_thread(_remove_folder, folder, mark))

@@ -17,7 +17,6 @@ from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
 from zlayer.model.jobs import RunRecord, runs_on_deploy
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
@@ -48,6 +47,7 @@ from zlayer.model.storage.host_folders import (
     saved_folders,
     saved_volume_names,
 )
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.model.workload import fingerprint
 

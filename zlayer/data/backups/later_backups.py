@@ -8,8 +8,8 @@ from zlayer.base.clock import Clock
 from zlayer.base.files import remove_quietly
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.errors import ZlayerError
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.host_folders import data_volume_names
+from zlayer.model.storage.roles import treatment_of
 from zlayer.store import Tables, WatchCache
 
 log = logging.getLogger(__name__)

@@ -8,9 +8,9 @@ import msgspec
 from zlayer.data.backups.recovery_plan_core import list_written
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.deployment import BackupMethod, Deployment, Service, Volume, env_source
-from zlayer.model.roles import role_of
 from zlayer.model.storage.data import FILE_METHODS, GLOBALS, DataBackup, DataPart, SourceLogin
 from zlayer.model.storage.host_folders import with_named_folders
+from zlayer.model.storage.roles import role_of
 
 _PREFIXES: Mapping[BackupMethod, tuple[str, ...]] = {
     "postgres": ("POSTGRES_", "PG"),

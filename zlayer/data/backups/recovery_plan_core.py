@@ -7,13 +7,13 @@ import msgspec
 
 from zlayer.data.backups.recovery_core import Holdings, Source, choose_recovery, rank_source
 from zlayer.model.deployment import Deployment, Service, Volume
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart
 from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FOLDER_PREFIX, folder_key, folder_name, is_host_folder, saved_folders
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted, select_waiting
 from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.recovery_plans import CONTINUOUS, PlannedVolume, RecoveryStep, order_services, refuse_silent
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.model.storage.written_data import find_database
 

@@ -29,11 +29,11 @@ from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import role_of, treatment_of
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import KeptVolume, PlannedVolume, RecoveryPlan, RecoveryStep
+from zlayer.model.storage.roles import role_of, treatment_of
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Tables, WatchCache

@@ -28,8 +28,8 @@ from zlayer.link import Nodes
 from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
-from zlayer.model.roles import role_of, treatment_of
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository, StateDelay
+from zlayer.model.storage.roles import role_of, treatment_of
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
 from zlayer.store import CLUSTER, Records, Tables, WatchCache

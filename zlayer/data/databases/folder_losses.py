@@ -15,8 +15,8 @@ from zlayer.data.node_calls import NodeImages
 from zlayer.model.databases.recognition import find_image, find_mount, with_places_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
-from zlayer.model.roles import find_original
 from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unmounted, is_mounted
+from zlayer.model.storage.roles import find_original
 from zlayer.model.storage.written_data import find_database_mount, find_databases, runs_postgres
 from zlayer.model.workload import fingerprint
 from zlayer.store import Tables, WatchCache

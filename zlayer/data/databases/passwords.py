@@ -21,8 +21,8 @@ from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.edge.zone import ZONE
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.host_folders import folder_keys
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
 from zlayer.model.storage.written_data import Database, find_database, find_databases, secret_in
 from zlayer.store import Tables, WatchCache

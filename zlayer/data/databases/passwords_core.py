@@ -11,7 +11,7 @@ import msgspec
 from zlayer.model.databases import ACCOUNTS, ENGINES
 from zlayer.model.databases.traits import Account
 from zlayer.model.deployment import Deployment, Service, env_source
-from zlayer.model.roles import treatment_of
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.stored_passwords import stored_passwords
 from zlayer.model.storage.written_data import find_database_mount
 

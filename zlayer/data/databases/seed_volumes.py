@@ -26,7 +26,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import RemoveVolume
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import role_of
+from zlayer.model.storage.roles import role_of
 from zlayer.model.storage.volumes import SeedMark, VolumeKey, VolumeRecord
 from zlayer.store import Tables, WatchCache
 

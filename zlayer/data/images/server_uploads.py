@@ -22,7 +22,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.image import RevisionImage, Upload, UploadsRecord
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import RevisionRecord
-from zlayer.model.roles import treatment_of
+from zlayer.model.storage.roles import treatment_of
 from zlayer.node.images import Images
 from zlayer.store import Tables, WatchCache
 

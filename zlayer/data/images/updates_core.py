@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from zlayer.model.deployment import Deployment, ImageSpec
 from zlayer.model.image import RevisionImage
-from zlayer.model.roles import treatment_of
+from zlayer.model.storage.roles import treatment_of
 from zlayer.spec import parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY
 

@@ -23,13 +23,13 @@ from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.backups import BackupRecord
 from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, list_folder_keys, select_mounted, waiting_scale
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import (
     STATE_RESTORED,
     FoundRecord,

@@ -10,7 +10,7 @@ import msgspec
 
 from zlayer.model.deployment import Deployment, Placement
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import role_of
+from zlayer.model.storage.roles import role_of
 from zlayer.store import Operation, Records, Tables
 
 

@@ -20,8 +20,8 @@ from zlayer.data.state.content import Digest, EndEntry, Entry, FileEntry, Record
 from zlayer.data.state.envelope import BackupReader, Header, backup_error
 from zlayer.data.state.snapshot import read_records
 from zlayer.errors import HostError, RecordUnreadableError, SealError
-from zlayer.model.roles import treatment_of
 from zlayer.model.security.certificate_records import place_of
+from zlayer.model.storage.roles import treatment_of
 from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import (
     FIRST_REVISION,

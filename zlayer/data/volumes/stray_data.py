@@ -16,7 +16,6 @@ from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
-from zlayer.model.roles import treatment_of
 from zlayer.model.storage.former_data import (
     REJOINED,
     STRAY,
@@ -27,6 +26,7 @@ from zlayer.model.storage.former_data import (
     former_time,
 )
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import LEFT_NODE, VolumeKey, VolumeRecord, is_image_volume
 from zlayer.store import CLUSTER, Record, Tables, WatchCache, absent
 

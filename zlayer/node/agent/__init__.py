@@ -21,7 +21,7 @@ from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.leftovers import discard_leftovers
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies, list_formers
-from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
+from zlayer.node.agent.volumes.volume_mounts import disk_image_path, find_unknown_volumes
 from zlayer.node.images import ImageUse
 
 __all__ = [
@@ -43,6 +43,7 @@ __all__ = [
     "count_keys",
     "describe_table",
     "discard_leftovers",
+    "disk_image_path",
     "doubt_departures",
     "fetch_state",
     "find_method",
