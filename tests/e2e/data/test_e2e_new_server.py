@@ -52,8 +52,8 @@ class Recovery:
         self._disks.append(folder)
 
     def unmount_disks(self) -> None:
-        for folder in self._disks:
-            self.node.inside("umount", "--lazy", str(folder))
+        while self._disks:
+            self.node.inside("umount", "--lazy", str(self._disks.pop()))
 
     def shell(self, script: str) -> str:
         return self.node.inside("sh", "-c", script).strip()
@@ -98,7 +98,8 @@ def test_each_folder_is_filled_or_its_backup_is_named(recovery: Recovery) -> Non
     recovery.lose_server()
     recovery.mount_disk(folders["disk"])
     recovery.mount_disk(folders["data"])
-    recovery.shell(f"cd {srv} && mkdir -p clone/2026 copied && touch clone/.gitkeep && echo newer >copied/a")
+    recovery.mount_disk(folders["clone"] / "2026")
+    recovery.shell(f"cd {srv} && mkdir copied && touch clone/.gitkeep && echo newer >copied/a")
 
     assert f"bind mount {srv}/copied has files already" in recovery.restore_state()
     printed = recovery.restore_all()
@@ -169,6 +170,23 @@ def test_the_files_of_a_rehearsal_on_a_second_disk_stop_the_recovery_until_they_
     recovery.shell(f"mv {folder}/note {node.base}")
     recovery.restore_all()
     assert recovery.shell(f"cat {folder}/note") == "production"
+
+
+@pytest.mark.long
+def test_a_disk_inside_a_volume_stops_the_recovery_until_it_is_mounted_at_the_volume(recovery: Recovery) -> None:
+    node, folder = recovery.node, recovery.volumes / "data"
+    node.deploy(deployment("shop", web=service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup=MANUAL)))
+    recovery.shell(f"mkdir {folder}/inner && echo paid >{folder}/inner/note")
+    node.zlayer("backup", "create", "shop/web")
+    recovery.lose_server()
+    recovery.mount_disk(folder / "inner")
+    recovery.restore_state()
+    assert f"mount it at {folder} instead" in recovery.restore_all(code=1)
+    recovery.unmount_disks()
+    recovery.mount_disk(folder)
+    node.wait(lambda: [one["activity"] for one in node.json("volume", "ls")] == [""], "the end of the failed restore")
+    recovery.restore_all()
+    assert recovery.shell(f"cat {folder}/inner/note") == "paid"
 
 
 @pytest.mark.long

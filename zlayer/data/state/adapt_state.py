@@ -112,7 +112,9 @@ async def adapt_state(
         if is_foreign:
             await _write(store, await _put_aside(tables, node, volumes, now), limits.batch_operations)
         found = await _select_found(tables, node, binds, folders.keys() - missing)
-        await _write(store, await _note_found(tables, {key: folders[key] for key in found}, now), 1)
+        await _write(
+            store, await _note_found(tables, {key: folders[key] for key in found}, now), limits.batch_operations
+        )
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
@@ -275,7 +277,8 @@ async def _select_found(
 
 async def _note_found(tables: Tables, folders: Mapping[VolumeKey, FolderFacts], now: float) -> list[Operation]:
     """Replace the records of an earlier recovery."""
-    writes: list[Operation] = [tables.volume_found.op_delete(one.key) for one in await tables.volume_found.all()]
+    earlier = {record.key for record in await tables.volume_found.all()}
+    writes: list[Operation] = [tables.volume_found.op_delete(key) for key in sorted(earlier - folders.keys())]
     for key, folder in folders.items():
         record = FoundRecord(at=now, has_files=folder.has_files, placeholder_bytes=folder.placeholder_bytes)
         writes.append(tables.volume_found.op_put(key, record))

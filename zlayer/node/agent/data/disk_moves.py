@@ -16,6 +16,7 @@ from zlayer.errors import ConflictError
 from zlayer.model.storage.host_folders import FORMER_FILES
 from zlayer.node.agent.data.folder_files import drop_staged, open_staging, place_staged, put_all_aside, remove_files
 from zlayer.node.agent.data.folder_fills import copy_to_staging
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.volume_content import exchanged_marker
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path
 from zlayer.node.agent.volumes.volume_passes import sync_content
@@ -28,6 +29,19 @@ def are_on_one_disk(one: Path, other: Path) -> bool:
     mounts = read_mounts()
     places = (folder.parent if disk_image_path(folder).exists() else folder for folder in (one, other))
     return len({find_mount(place.resolve(), mounts).place for place in places}) == 1
+
+
+def check_no_inner_disk(volume: Path) -> None:
+    """Raise ConflictError if a disk is mounted inside a volume without files. An exchange would take that disk away,
+    and the next boot would mount it over the restored files."""
+    real = volume.resolve()
+    inner = [mount.place for mount in read_mounts() if real in mount.place.parents]
+    if inner and not has_files(volume):
+        raise ConflictError(
+            "another disk is mounted inside the volume's folder",
+            where=str(inner[0]),
+            fix=f"unmount it, mount it at {volume} instead, also in /etc/fstab, and repeat this",
+        )
 
 
 def exchange_by_copy(volume: Path, kept: Path) -> None:

@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from zlayer.base.volume_paths import FOLDER, open_entry, open_folder, open_path, remove_entry
+from zlayer.native import sync_file_system
 from zlayer.node.agent.data.dumps_core import has_database
+from zlayer.node.agent.data.local_copy import LocalCopy
 from zlayer.node.agent.data.volume_files import scan_folder
 from zlayer.node.agent.volumes.folder_content import NOT_OF_USERS
 from zlayer.node.agent.volumes.initial_content import CHUNK, TEMPORARY, copy_attributes
@@ -94,13 +96,35 @@ def _merge(source: int, target: int, root: int, former: tuple[str, ...], *, is_e
     for name, is_folder in restored.items():
         if is_folder and present.get(name):  # stays, since a container may have mounted it
             with open_entry(name, FOLDER, source) as inner_source, open_entry(name, FOLDER, target) as inner_target:
-                _merge(inner_source, inner_target, root, (*former, name), is_exact=is_exact)
+                if os.fstat(inner_target).st_dev == os.fstat(target).st_dev:
+                    _merge(inner_source, inner_target, root, (*former, name), is_exact=is_exact)
+                else:
+                    _merge_into_disk(inner_source, inner_target, former[0], is_exact=is_exact)
         elif name not in present or is_exact or not _is_equal(name, source, target):
             if name in present:
                 _put_aside(name, target, root, former)
             os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
     os.fchown(target, status.st_uid, status.st_gid)
     copy_attributes(source, target, status)
+
+
+def _merge_into_disk(source: int, disk: int, former: str, *, is_exact: bool) -> None:
+    """Like `_merge`, for a subfolder where another disk is mounted, which no rename reaches."""
+    remove_entry(TEMPORARY, disk)
+    os.mkdir(TEMPORARY, 0o700, dir_fd=disk)
+    try:
+        with open_entry(TEMPORARY, FOLDER, disk) as copy:
+            LocalCopy(path_of(source), path_of(copy), ()).update(since_ns=0)
+            sync_file_system(copy)
+            _merge(copy, disk, disk, (former,), is_exact=is_exact)
+    finally:
+        remove_entry(TEMPORARY, disk)
+    sync_file_system(disk)
+
+
+def path_of(descriptor: int) -> Path:
+    """Return a path to an open folder that stays valid when the folder is renamed, also for child processes."""
+    return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
 
 
 def _is_equal(name: str, source: int, target: int) -> bool:

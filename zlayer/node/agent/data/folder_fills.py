@@ -23,6 +23,7 @@ from zlayer.node.agent.data.folder_files import (
     make_staged,
     name_staged,
     open_staging,
+    path_of,
     place_staged,
 )
 from zlayer.node.agent.data.local_copy import LocalCopy, survey_volume
@@ -66,7 +67,7 @@ class FolderFills:
                 await self._stage_from_own_disk(staging, restic, part)
                 return
             try:
-                await restic.restore(part.snapshot, _path_of(mount) / _RESTORED)
+                await restic.restore(part.snapshot, path_of(mount) / _RESTORED)
             finally:
                 os.close(mount)
             await run_in_volume_thread(name_staged, staging, (_RESTORED, part.file))
@@ -130,11 +131,6 @@ def copy_to_staging(source: Path, staging: int) -> None:
     """Stage the files of a volume. Blocks, and raises ConflictError without space, OSError."""
     staged = make_staged(staging)
     try:
-        LocalCopy(source, _path_of(staged), LEFT_OUT).update(since_ns=0)
+        LocalCopy(source, path_of(staged), LEFT_OUT).update(since_ns=0)
     finally:
         os.close(staged)
-
-
-def _path_of(descriptor: int) -> Path:
-    """Return a path to an open folder that stays valid when the folder is renamed, also for child processes."""
-    return Path(f"/proc/{os.getpid()}/fd/{descriptor}")

@@ -39,7 +39,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.continuous.replays import Replays
 from zlayer.node.agent.data.data_folders import DataFolders
-from zlayer.node.agent.data.disk_moves import are_on_one_disk, exchange_by_copy
+from zlayer.node.agent.data.disk_moves import are_on_one_disk, check_no_inner_disk, exchange_by_copy
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
 from zlayer.node.agent.data.folder_fills import FolderFills
@@ -287,6 +287,7 @@ class NodeData:
                 copy_settings(*folders)
             end_waiting(folders[1])
             if not is_host_folder(one):
+                check_no_inner_disk(folders[0])
                 if are_on_one_disk(*folders):
                     exchange_volumes(*folders)
                 else:
