@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from zlayer.base.volume_paths import mount_without_links, open_folder
-from zlayer.node.agent.data.folder_files import has_files, place_staged
+from zlayer.node.agent import has_files
+from zlayer.node.agent.data.folder_files import place_staged
 
 STAGED, FORMER = ".zlayer-new/files", ".zlayer-former-1"
 
