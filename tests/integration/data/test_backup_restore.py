@@ -272,7 +272,9 @@ async def test_services_whose_volumes_are_missing_can_stay_stopped(tmp_path: Pat
         assert desired == {"a0": "stopped" if is_stopped else "running", "a1": "running", "a2": "running"}
         assert scale is not None
         assert (scale.wanted, scale.stopped) == ((0, 2) if is_stopped else (2, 0))
-    machine_paths(tmp_path / "new").volumes.joinpath("shop", "data").mkdir(parents=True)  # the volume was copied
+    copied = machine_paths(tmp_path / "new").volumes / "shop" / "data"
+    copied.mkdir(parents=True)
+    (copied / "rows").touch()
     done = await restore(Path(view.path), machine_paths(tmp_path / "new"), (key,), SteadyClock(), ())
     assert done.services_without_data == ()
 
