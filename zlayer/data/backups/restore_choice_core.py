@@ -4,7 +4,7 @@ Backups are listed by service, but several services may write one volume, and a 
 Every choice here is that of `choose_offers`, which `zlayer restore --all` follows, among the sources that qualify.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
@@ -70,6 +70,11 @@ def choose_by_volume(deployment: str, own: Holdings, others: Sequence[Holdings],
         fix += f"; to take only its own backup: zlayer restore {deployment}/{own.spec.name} --at {_format_at(default)}"
     problem = f"the newest data of {describe_mount((deployment, mount))} is in {describe_offer(deployment, offer)}"
     return RestoreChoice(sources=sources, problem=problem, fix=fix)
+
+
+def choose_default(own: Holdings, readable: Collection[str], *, is_waiting: bool) -> Source | None:
+    """Return which of its own sources a service gets if a restore names none. `readable`: the targets that work."""
+    return choose_own_source(own.at_targets(readable)) if is_waiting else choose_restore(own)
 
 
 def advise_earlier_data(own: Holdings, others: Sequence[Holdings], restored: DataBackup) -> tuple[str, ...]:

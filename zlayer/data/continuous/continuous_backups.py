@@ -13,8 +13,8 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.backups.recovery_core import choose_restore, find_emptied_at
-from zlayer.data.backups.recovery_plan_core import choose_own_source
+from zlayer.data.backups.recovery_core import find_emptied_at
+from zlayer.data.backups.restore_choice_core import choose_default
 from zlayer.data.continuous.records_core import (
     note_proof,
     note_report,
@@ -80,7 +80,7 @@ class ContinuousBackups:
         readable = [
             name for (name,), one in self._cache.snapshot(self._tables.data_targets).items() if not one.value.problem
         ]
-        chosen = choose_own_source(holdings.at_targets(readable)) if lacks_data else choose_restore(holdings)
+        chosen = choose_default(holdings, readable, is_waiting=lacks_data)
         return msgspec.structs.replace(
             self._backups.find_changes(deployment, service),
             emptied_at=0.0 if lacks_data else find_emptied_at(holdings),
