@@ -39,13 +39,14 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.continuous.replays import Replays
 from zlayer.node.agent.data.data_folders import DataFolders
+from zlayer.node.agent.data.disk_moves import are_on_one_disk, check_no_inner_disk, exchange_by_copy
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
 from zlayer.node.agent.data.folder_fills import FolderFills
 from zlayer.node.agent.data.foreign_load import ForeignLoad
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
-from zlayer.node.agent.data.restic import Restic
+from zlayer.node.agent.data.restic import LOCKED_S, Restic
 from zlayer.node.agent.data.snapshots_core import (
     CONTENT_TAG,
     Snapshot,
@@ -67,7 +68,7 @@ from zlayer.node.agent.data.volume_files import (
 from zlayer.node.agent.volumes.data_files import find_data_files
 from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
-from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
+from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, exchanged_marker, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.agent.volumes.waiting_commits import end_waiting
@@ -286,7 +287,11 @@ class NodeData:
                 copy_settings(*folders)
             end_waiting(folders[1])
             if not is_host_folder(one):
-                exchange_volumes(*folders)
+                check_no_inner_disk(folders[0])
+                if are_on_one_disk(*folders):
+                    exchange_volumes(*folders)
+                else:
+                    exchange_by_copy(*folders)
                 remember_volume(folders[0], self._paths)
                 return
             exchange_paths(*folders)  # only for a former copy that zlayer 0.2.0 made by the same rename
@@ -310,7 +315,8 @@ class NodeData:
             status = await in_thread((disk if disk.exists() else folder).stat)
         except OSError as exc:
             raise HostError("the restored data is missing", where=str(folder), why=str(exc)) from exc
-        return f"{status.st_dev}:{status.st_ino}"
+        identity = f"{status.st_dev}:{status.st_ino}"
+        return f"{identity}:exchanged" if exchanged_marker(folder).exists() else identity
 
     async def find_databases(self, volumes: Sequence[VolumeKey], marker: str = "") -> Sequence[VolumeKey]:
         """Return the volumes that have files of a database server. Raises HostError."""
@@ -327,9 +333,9 @@ class NodeData:
         databases = (await run_in_volume_thread(find_data_files, folder)).databases if folder is not None else ()
         return tuple(path for path in databases if not path.endswith(POSTGRES_LOCK))
 
-    async def clean(self, repository: Repository, snapshots: Sequence[str]) -> None:
+    async def clean(self, repository: Repository, snapshots: Sequence[str], *, waits: bool = True) -> None:
         """Remove these snapshots, those of interrupted backups, and the data that only they use. Raises
-        DataBackupError."""
+        DataBackupError; unless it `waits`, also at once if the repository is locked."""
         restic = self._restic(repository)
         await restic.prepare()
         stored = await restic.list()
@@ -337,7 +343,7 @@ class NodeData:
         named = [snapshot for snapshot in stored if snapshot.id.startswith(tuple(snapshots))]
         removed = {snapshot.owner for snapshot in named if CONTENT_TAG in snapshot.tags}
         unwanted |= {snapshot.id for snapshot in (*named, *(one for one in stored if one.owner in removed))}
-        await restic.forget({one.id: one for one in stored if one.id in unwanted})
+        await restic.forget({one.id: one for one in stored if one.id in unwanted}, locked_s=LOCKED_S if waits else 0.0)
 
     async def save_state(self, repository: Repository, chunks: AsyncIterator[bytes]) -> None:
         """Store a backup of the cluster's state, and remove old ones. Raises DataBackupError, MissingToolError."""
@@ -349,7 +355,8 @@ class NodeData:
             stored, now = await saving.finish_saving(), time.time()
         new = Snapshot(id=stored.snapshot, time=datetime.fromtimestamp(now, UTC), tags=(STATE, *repository.tags))
         expired = expired_states((*listed, new), repository.lineage, now)
-        await restic.forget({one.id: one for one in expired if one is not new})
+        async with restic.unless_locked():  # the next upload would wait for this one
+            await restic.forget({one.id: one for one in expired if one is not new}, locked_s=0.0)
 
     async def list_snapshots(self, repository: Repository) -> Sequence[Snapshot]:
         """See the function of this name."""
@@ -413,7 +420,8 @@ class NodeData:
             stored = await saving.finish_saving()
         if b"".join([piece async for piece in restic.stream(stored.snapshot, TEST_FILE)]) != content:
             raise DataBackupError("the target returned other data than was written")
-        await restic.run("forget", "--prune", stored.snapshot)
+        async with restic.unless_locked():  # then a kilobyte stays
+            await restic.run("forget", "--prune", stored.snapshot, locked_s=0.0)
         return time.monotonic() - started_at
 
     def _restic(self, repository: Repository) -> Restic:

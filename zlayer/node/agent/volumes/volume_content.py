@@ -18,6 +18,7 @@ from zlayer.errors import ConflictError
 from zlayer.model.storage.volumes import VolumeUse
 from zlayer.native import sync_file_system
 from zlayer.node.agent.volumes.disk_notes import forget_disk
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.initial_content import clear_fill_marker
 from zlayer.node.agent.volumes.volume_mounts import (
     ENV,
@@ -55,7 +56,7 @@ def _measure(folder: Path, within_s: float) -> VolumeUse:
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=max(0.0, within_s), env=ENV, check=False
         )  # du exits with 1 when files disappear meanwhile
-        is_empty = set(list_volume(folder)) <= {"lost+found"}
+        is_empty = not has_files(folder)
         return VolumeUse(folder=str(folder), used_bytes=int(result.stdout.split()[0]), is_empty=is_empty)
     except (OSError, subprocess.TimeoutExpired, IndexError, ValueError):
         return VolumeUse(folder=str(folder))
@@ -86,7 +87,7 @@ def remove_volume(folder: Path, paths: Paths) -> None:
             remove_tree(removed)
         if place.exists():
             place.rename(removed)  # by one rename: a partly deleted volume would look like a complete one
-        for leftover in (disk, growing_marker(disk)):
+        for leftover in (disk, growing_marker(disk), exchanged_marker(folder)):
             remove_quietly(leftover)
         if folder.is_symlink():
             folder.unlink()
@@ -188,9 +189,28 @@ def sibling_folder(volume: Path, purpose: str) -> Path:
     return place.with_name(f".{place.name}.{purpose}")
 
 
+def exchanged_marker(volume: Path) -> Path:
+    """Return the path of a file that each exchange by a copy creates or deletes: the folder's inode stays the same."""
+    return volume.with_name(f".{volume.name}.exchanged")
+
+
+def has_foreign_disk(folder: Path) -> bool:
+    """Return whether something other than the volume's own disk image is mounted there."""
+    return folder.is_mount() and not disk_image_path(folder).exists()
+
+
+def occupied_disk_error(folder: Path) -> ConflictError:
+    """Return the error for a volume whose files would have to become a former copy, but are on a mounted disk."""
+    return ConflictError(
+        "another disk is mounted at the volume's folder, and has files",
+        why="zlayer cannot keep them as a former copy",
+        fix=f"move everything but lost+found out of {folder}, and repeat this",
+    )
+
+
 def check_no_foreign_disk(folder: Path) -> None:
     """Raise ConflictError if something other than the volume's own disk image is mounted there."""
-    if folder.is_mount() and not disk_image_path(folder).exists():
+    if has_foreign_disk(folder):
         raise ConflictError(
             "another disk is mounted at the volume's folder",
             where=str(folder),
