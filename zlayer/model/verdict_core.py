@@ -36,6 +36,13 @@ def is_held_job(service: ServiceDetails) -> bool:
     return service.rtype == "job" and service.status == "stopped"
 
 
+def awaits_missing_data(services: Sequence[ServiceDetails]) -> bool:
+    """Return whether a rollout cannot end, because a run or a service needs a service that waits for its data."""
+    stopped = {service.name for service in services if waits_for_data(service.scale)}
+    dependents = (service for service in services if service.name not in stopped and stopped & {*service.depends})
+    return any(map(is_held_job, services)) or any(service.status in ("pending", "deploying") for service in dependents)
+
+
 def _rank(verdict: Verdict) -> tuple[int, bool]:
     return ("failed", "waiting", "good").index(verdict.state), not verdict.is_overdue
 
@@ -47,11 +54,12 @@ def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
     fix = find_fix(one for one in service.conditions if one.severity != "note") or f"zlayer why {place.service}"
     cause = without_advice(service.message, fix)
     if service.scale is not None and waits_for_data(service.scale):
+        is_copy = any(condition.kind == "lost-copy" for condition in service.conditions)
         yield Verdict(
             state="failed",
             summary=f"{revision} is deployed, but {service.name} stays stopped",
             cause=f"it was {service.scale.reason}",
-            fix=advise("missing-data", place),
+            fix=advise("lost-copy" if is_copy else "missing-data", place),
         )
     if service.status == "failed":
         yield Verdict(state="failed", summary=f"{revision} failed", cause=cause, fix=fix)

@@ -23,12 +23,14 @@ from zlayer.model.storage.volumes import VolumeKey
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 Moment = float | Literal["newest"]  # of a continuous backup: Unix seconds, or its last commit
+Outcome = Literal["restored", "kept", "unsaved"]
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
 UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
 GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
+TEMPORARY_LABEL = "zlayer.temporary"  # of the servers that load a dump for a restore, or take part in an upgrade
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
 NO_TARGET = "there is no target for backups of data yet"
 NO_REPOSITORY = "Is there a repository at the following location?"  # a message of restic
@@ -38,6 +40,7 @@ WITHOUT_DATA = "restored without the data of its volumes"  # why a service is st
 PRESENT_FILES = "the files that its volumes had already"  # `DataRestored.found` of a recovery that changed nothing
 UNSAVED_VOLUMES = "its volumes as they were"  # the same, if no backup has these volumes
 NOT_RUNNING_YET = "but does not run yet"  # ends the error of a restore that is complete otherwise
+NOT_RUNNING = "not-running"  # the `outcome` of that error
 
 # scheme of an address → the variables that restic reads, and how to ask for them
 CREDENTIALS: Mapping[str, tuple[tuple[str, str], ...]] = MappingProxyType(
@@ -83,6 +86,13 @@ class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     made_at: float = 0.0  # Unix seconds; 0: not yet
     busy_until: float = 0.0
+
+
+class StateDelay(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/state-delays/TARGET`: the cluster's state has changed, and its upload to the target has not ended yet."""
+
+    since: float  # Unix seconds: the start of the first attempt
+    problem: str = ""  # why the last attempt failed
 
 
 class TargetRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -287,6 +297,8 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     overwrites_folders: bool = False  # also restore files into host folders that have some
     source: str = ""  # DEPLOYMENT/SERVICE whose backup replaces the data; empty: the service itself
     at: Moment | None = None  # in place of a backup
+    # `PlannedVolume.backup` by `PlannedVolume.name`. The restore is refused if one of these would get other data
+    planned: dict[str, str] = {}
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
@@ -311,6 +323,9 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
     earlier_data: str = ""  # a value for `--at`: the last data from before the restored data began on an empty volume
     earlier_commands: tuple[str, ...] = ()  # restore that data in this order, also from the backups of other services
+    # Of a service that waited for its data and was only started: "kept": its volumes had files; "unsaved": no backup
+    # has them. None: the server is older than 0.7.0
+    outcome: Outcome | None = None
 
 
 class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):
@@ -441,9 +456,9 @@ def is_proof(deployment: Deployment) -> bool:
 
 
 def is_temporary(deployment: Deployment) -> bool:
-    """Return whether zlayer runs a deployment only for a proof or a seed. It is neither listed nor reported."""
+    """Return whether zlayer runs a deployment only during a proof, a seed, a restore or an upgrade. See `role_of`."""
     copies = (service for service in deployment.services.values() if service.copy_of)
-    return any(PROOF_LABEL in service.labels or SEED_LABEL in service.labels for service in copies)
+    return any(label in service.labels for service in copies for label in (PROOF_LABEL, SEED_LABEL, TEMPORARY_LABEL))
 
 
 def restored_name(deployment: str) -> str:
