@@ -31,6 +31,7 @@ from zlayer.cli.storage.download import save_download
 from zlayer.cli.storage.restore_choice import print_emptied, print_later_releases, print_newer, read_choice
 from zlayer.cli.storage.table_advice_core import advise_table
 from zlayer.cli.storage.times_core import NEWEST, read_time
+from zlayer.cli.storage.waiting_services import find_waiting
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, InvalidError, NotFoundError, ZlayerError
@@ -50,7 +51,6 @@ from zlayer.model.storage.data import (
     TableRequest,
     TableRestored,
 )
-from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.moments_core import find_covering, is_newer
 from zlayer.model.storage.volumes import VolumeView
 
@@ -319,12 +319,6 @@ def _is_waiting(client: ApiClient, name: str) -> bool:
     with contextlib.suppress(ApiError):  # it is not deployed
         return target.service in find_waiting(client, target.deployment)
     return False
-
-
-def find_waiting(client: ApiClient, deployment: str) -> list[str]:
-    """Return the services that a restore of the cluster's state has left without their data."""
-    services = client.get(deployment_path(deployment, "/status"), DeploymentProgress).services
-    return [service.name for service in services if waits_for_data(service.scale)]
 
 
 def _print_beside(restored: DataRestored, described: str) -> None:

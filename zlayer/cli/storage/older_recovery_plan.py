@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from zlayer.cli.connection import read_response
 from zlayer.cli.status.standbys import read_standbys
-from zlayer.cli.storage.data_backup import find_waiting
+from zlayer.cli.storage.waiting_services import find_waiting
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.config import SpecLimits
 from zlayer.model.previews import PREVIEW

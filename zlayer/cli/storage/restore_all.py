@@ -11,9 +11,9 @@ import click
 from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
 from zlayer.cli.status.standbys import read_standbys
-from zlayer.cli.storage.data_backup import find_waiting
 from zlayer.cli.storage.older_recovery_plan import SILENT_STATES, plan_for_older_server
 from zlayer.cli.storage.restore_choice import print_emptied, print_later_releases
+from zlayer.cli.storage.waiting_services import find_waiting
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import ConflictError, TimedOutError
