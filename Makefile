@@ -136,6 +136,7 @@ histories-simulated:
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(SIMULATED),5000) * 2 / 5)) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
+	PYTHONPATH=tests $(PYTHON) -m histories.kinds $(or $(FIRST),0) $$(($(or $(SENDERS),500) / 5))
 histories-real: # these mostly wait, so they run beside the others
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8
@@ -145,6 +146,7 @@ lint: setup-test ## formatters, linters, types, import layers, the links of the 
 	$(PYTHON) -m ruff check .
 	$(PYTHON) -m mypy
 	.venv/bin/lint-imports --no-logo
+	$(PYTHON) tools/import_circles.py
 	$(PYTHON) tools/c_layers.py
 	$(PYTHON) tools/volume_paths.py
 	$(PYTHON) tools/vague_comments.py

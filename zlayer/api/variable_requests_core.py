@@ -9,25 +9,25 @@ from collections.abc import Mapping
 import msgspec
 
 from zlayer.control.secrets.variable_changes_core import (
-    SecretChoice,
-    VariableState,
     check_environment,
     check_services,
     choose_removal,
     choose_secret,
 )
-from zlayer.convert import Substitution
+from zlayer.control.secrets.variable_state_core import SecretChoice, VariableState
+from zlayer.convert import Substitution, read_env_file
 from zlayer.convert.apps.dotenv import BUILD_VARIABLE, HOW_TO_BUILD, read_dotenv, why_not_copied
-from zlayer.convert.apps.variables import PUBLIC
+from zlayer.convert.apps.variables import PUBLIC, REFERENCE
 from zlayer.errors import ConflictError, InvalidError, TooLargeError
 from zlayer.model.previews import PREVIEW
-from zlayer.model.security.secrets import MAX_SECRET_BYTES, describe_preview_readers
+from zlayer.model.security.secrets import MAX_SECRET_BYTES, describe_preview_readers, without_line_end
 from zlayer.model.security.variables import VARIABLE_NAME, VariablesRequest
 
 MAX_VARIABLES = 1000  # in one request; each takes up to three operations of its transaction
 _ENVIRONMENT = re.compile(r"[a-z](?:[a-z0-9-]{0,18}[a-z0-9])?")  # as a key of `environments`
 _UNDECODED = "\ufffd"  # replaces bytes that are not UTF-8
 _NAME_RULE = "a name has up to 100 letters, digits and underscores, and starts with no digit"
+_ONLY_BY_DEPLOY = "the compose project inserts it in a place that only `zlayer ship` changes"
 
 
 class VariablePlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,30 +48,52 @@ def plan_request(state: VariableState, request: VariablesRequest) -> VariablePla
     check_services(state, request.services)
     choices = {name: choose_removal(state, name) for name in request.remove}
     warnings = []
-    for name in request.values:
-        if BUILD_VARIABLE.fullmatch(name) and not request.services:
+    typed = {name: without_line_end(value) if request.is_typed else value for name, value in request.values.items()}
+    for name, value in typed.items():
+        if BUILD_VARIABLE.fullmatch(name) and not request.services and not _is_inserted(state, name):
             fix = f"{HOW_TO_BUILD}. If a service reads it when it starts, name that with --service"
             raise InvalidError(f"{name} needs a build", why="the build writes it into the browser's code", fix=fix)
-        choices[name] = choose_secret(state, name, request.services)
-    pasted, skipped = _read_pasted(request.dotenv)
+        choices[name] = choose_secret(state, name, value, request.services)
+    pasted, skipped = _read_pasted(state, request.dotenv)
+    has_inserted = any(name in state.uses for name in pasted)
     for name in (name for name in pasted if name not in choices):
         try:
-            choices[name] = _choose_for_pasted(state, name, request)
+            choices[name] = _choose_for_pasted(state, name, pasted[name], request)
         except ConflictError:
             if not state.specs and state.production is None:
                 raise
-            skipped[name] = "the deployment file gives it"
-    values = {name: value for name, value in (pasted | request.values).items() if name not in request.remove}
+            skipped[name] = _ONLY_BY_DEPLOY if _is_inserted(state, name) else "the deployment file gives it"
+        except InvalidError:
+            if not has_inserted:
+                raise
+            skipped[name] = _ONLY_BY_DEPLOY if _is_inserted(state, name) else "no service would get it"
+    values = {name: value for name, value in (pasted | typed).items() if name not in request.remove}
     if len(choices) > MAX_VARIABLES:
         raise TooLargeError(f"{len(choices)} variables are too many for one change", fix=f"send up to {MAX_VARIABLES}")
-    _check_one_value_for_each_secret(choices)
     warnings += _describe_skipped({name: why for name, why in skipped.items() if name not in choices})
+    choices = _choose_one_for_each_secret(choices, values)
     warnings += [choice.warning for choice in choices.values() if choice.warning]
-    if public := [name for name in choices if name in values and PUBLIC.fullmatch(name)]:
+    if referring := [name for name in choices if REFERENCE.search(values.get(name, ""))]:
+        warnings.append(
+            f"the value of {', '.join(referring)} looks like a reference, such as ${{URL:db}}, but is stored as text. "
+            "References work only in `env` of the deployment file"
+        )
+    if any(one.compose_file and one.insertions is None for one in state.origins.values()) and (
+        new := [name for name, one in choices.items() if one.variable and name in values and name not in state.uses]
+    ):
+        warnings.append(
+            f"if the compose file inserts {', '.join(new)} into another variable, that one changes only with the next "
+            "`zlayer ship`: the last deploy has not recorded such places"
+        )
+    if public := [name for name in choices if name in values and PUBLIC.fullmatch(name) and name not in state.uses]:
         warnings.append(f"if your build reads {', '.join(public)}, browsers keep the former value. Try: {HOW_TO_BUILD}")
     if state.owner.environment == PREVIEW and choices.keys() - set(request.remove):
         warnings.append(describe_preview_readers("these variables"))
     return VariablePlan(choices=choices, values=values, warnings=tuple(warnings))
+
+
+def _is_inserted(state: VariableState, name: str) -> bool:
+    return name in state.uses or bool(state.list_places(name))
 
 
 def _check_request(request: VariablesRequest) -> None:
@@ -95,12 +117,17 @@ def _check_value(name: str, value: str) -> None:
         raise TooLargeError(f"the value of {name} has more than {MAX_SECRET_BYTES >> 10} KiB", fix=fix)
 
 
-def _read_pasted(text: str) -> tuple[dict[str, str], dict[str, str]]:
+def _read_pasted(state: VariableState, text: str) -> tuple[dict[str, str], dict[str, str]]:
     """Return the values of a `.env` that may be copied, and the reason for each other name."""
     if "\0" in text:
         raise InvalidError("the .env has NUL bytes", fix="save it as UTF-8 text")
     substitutions: list[Substitution] = []
-    found = read_dotenv(text, "the file", substitutions.append)
+    if state.is_compose:  # as `zlayer ship` and Docker Compose read it
+        found = {
+            name: value or "" for name, value in read_env_file(text, None, "the file", substitutions.append).items()
+        }
+    else:
+        found = read_dotenv(text, "the file", substitutions.append)
     skipped = {name: why for name, value in found.items() if (why := why_not_copied(name, value))}
     skipped |= {
         one.name: "it refers to a variable that the file lacks" for one in substitutions if one.has_unset_variable
@@ -116,19 +143,24 @@ def _read_pasted(text: str) -> tuple[dict[str, str], dict[str, str]]:
     return values, skipped
 
 
-def _choose_for_pasted(state: VariableState, name: str, request: VariablesRequest) -> SecretChoice:
+def _choose_for_pasted(state: VariableState, name: str, value: str, request: VariablesRequest) -> SecretChoice:
     """A laptop's value must not replace a generated one, such as the key of all sessions."""
-    choice = choose_secret(state, name, request.services)
+    choice = choose_secret(state, name, value, request.services)
     if any(choice.secret in spec.generated for spec in state.specs):
         raise ConflictError(f"{name} is generated")
     return choice
 
 
-def _check_one_value_for_each_secret(choices: Mapping[str, SecretChoice]) -> None:
+def _choose_one_for_each_secret(
+    choices: Mapping[str, SecretChoice], values: Mapping[str, str]
+) -> dict[str, SecretChoice]:
+    """Return the first choice for each secret. Raises InvalidError if two names give it different values."""
     names: dict[str, str] = {}
     for name, choice in choices.items():
-        if (other := names.setdefault(choice.secret, name)) != name:
+        other = names.setdefault(choice.secret, name)
+        if values.get(other) != values.get(name):
             raise InvalidError(f"{other} and {name} are the same secret, {choice.secret}", fix="set only one of them")
+    return {name: choices[name] for name in names.values()}
 
 
 def _describe_skipped(skipped: Mapping[str, str]) -> list[str]:

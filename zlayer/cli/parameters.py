@@ -78,6 +78,8 @@ class DeploymentType(click.ParamType[str]):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Refuse the name of a service or replica: the command would affect the whole deployment."""
         text = str(value)
+        if "=" in text:  # as in `env set KEY=value`; no message may repeat that word
+            self.fail("the deployment's name is missing before NAME=VALUE", param, ctx)
         kind, _, name = text.partition("/")
         if kind in KUBECTL_KINDS and name and "/" not in name:
             return name

@@ -118,6 +118,8 @@ def wait_for_replicas(
 ) -> DeploymentProgress:
     """Return the deployment's state when all replicas of the revision are ready, or it has no replicas.
 
+    A later revision that changes only variables or secrets takes its place.
+
     Without `timeout_s`, waits until the node has decided that the revision failed. After a roll-back, also waits up to
     `ROLL_BACK_S` until the earlier revision serves. `is_deploy`: the caller has made the revision, so it fails at once
     if its replicas may wait for a job that waits for missing data. Raises DeployFailedError, TimedOutError.
@@ -127,6 +129,9 @@ def wait_for_replicas(
     for state in _states(client, name, deadline, timeout_s):
         on_change(state)
         now = time.monotonic()
+        if 0 < state.deployment.continues <= revision < state.deployment.revision:  # only variables have changed since
+            revision = state.deployment.revision
+            deadline.follow(revision)
         if is_decided(state, revision):
             break
         if is_deploy and state.deployment.revision == revision and any(map(is_held_job, state.services)):
@@ -161,6 +166,12 @@ class ReadinessDeadline:
         self._revision = revision
         self._ready_count, self._ready_since = 0, 0.0
         self._unserved_since = 0.0
+
+    def follow(self, revision: int) -> None:
+        """Wait for a later revision instead, whose replicas get the whole time."""
+        self._revision = revision
+        self._ready_count = 0
+        self._ready_since = 0.0
 
     def has_passed(self, state: DeploymentProgress, now: float) -> bool:
         """Return whether no further replica of the revision got ready in time; `now` is monotonic."""

@@ -102,6 +102,7 @@ def convert(
     share_networks(drafts)
     left_out = route_hosts(drafts, disk)
     remarks = [omission_remark(one, left_out[one.old_name]) for one in drafts if one.old_name in left_out]
+    omitted = [draft for draft in drafts if draft.old_name in left_out]
     drafts = [draft for draft in drafts if draft.old_name not in left_out]
     if not drafts:
         raise SpecError(
@@ -126,7 +127,7 @@ def convert(
         draft.fields |= {} if draft.is_job else {"keep_files": True}
     if direct is not None and direct.copies_files:
         remove_new_fields(drafts)
-    values = ValueOrigins() if direct is None else trace_values(project, drafts, secrets)
+    values = ValueOrigins() if direct is None else trace_values(project, drafts, omitted, secrets)
     converted = _finish(project, drafts, remarks)
     return msgspec.structs.replace(converted, deployment=deployment, secrets=secrets, hosts=hosts, values=values)
 

@@ -39,12 +39,14 @@ def read_env_file(
     on_repeat: Callable[[str], None] = lambda _: None,
     has_bare_comments: bool = False,
     if_empty: Callable[[str], str] = lambda _: "",
+    on_written: Callable[[str, str], None] = lambda _name, _text: None,
 ) -> dict[str, str | None]:
     """Return the variables of a file. The value None means that the file has only the name.
 
     Values may refer to earlier variables of the file and to `variables`. Raises SpecError, without values in its text.
     `on_repeat` gets each name that occurs again. `has_bare_comments`: `NAME= # text` has no value, as in a shell.
-    `if_empty` returns the value for a name whose own is empty.
+    `if_empty` returns the value for a name whose own is empty. `on_written` gets each name with its text before
+    variables are replaced; that is empty if there was none to replace.
     """
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     if "\n" not in text:  # lines that end with CR alone would become one comment, or one password
@@ -65,9 +67,10 @@ def read_env_file(
         if is_comment or statement[0].rstrip(" \t")[-1:] not in ("=", ":"):
             found[name] = None
         else:
-            start, (filled, is_replaced, at) = at, _value(text, at, scope, source)
+            start, (filled, written, at) = at, _value(text, at, scope, source)
+            on_written(name, written)
             found[name] = values[name] = filled.text or if_empty(name)
-            if is_replaced:
+            if written:
                 chars += len(filled.text)
                 check_expansion(chars)
                 on_substitution(Substitution(_line(text, start), name, bool(filled.unset)))
@@ -91,15 +94,15 @@ def read_raw_env_file(text: str) -> dict[str, str | None]:
     return found
 
 
-def _value(text: str, at: int, scope: Variables, source: str) -> tuple[Filled, bool, int]:
-    """Return the value that starts at `at`, whether a dollar sign in it was replaced, and the index after it."""
+def _value(text: str, at: int, scope: Variables, source: str) -> tuple[Filled, str, int]:
+    """Return the value that starts at `at`, its text if a dollar sign in it was replaced, and the index after it."""
     if text[at : at + 1] in ("'", '"'):
         quoted = _QUOTED.match(text, at)
         if quoted is None:
             where = _place(source, text, at)
             raise SpecError("a quote is not closed", where=where, fix="close it at the end of the value")
         if quoted["quote"] == "'":
-            return Filled(quoted["text"].replace("\\'", "'")), False, quoted.end()
+            return Filled(quoted["text"].replace("\\'", "'")), "", quoted.end()
         plain = _ESCAPE.sub(lambda match: _ESCAPED.get(match[1]) or _character(match[1]), quoted["text"])
         literal = _ESCAPE.sub(lambda match: (_ESCAPED.get(match[1]) or _character(match[1]))[0], quoted["text"])
         end = quoted.end()
@@ -113,7 +116,7 @@ def _value(text: str, at: int, scope: Variables, source: str) -> tuple[Filled, b
         raise SpecError(
             "a variable is required", where=where, why=filled.lacking, fix="set the variable, and try again"
         )
-    return filled, filled.text != literal, end
+    return filled, plain if filled.text != literal else "", end
 
 
 def _character(escape: str) -> str:

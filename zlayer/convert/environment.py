@@ -59,7 +59,8 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
             found or "", "", f"${{{key}}}" if item.value is None else item.written, item.source
         )
         if found is None:
-            missing.append((key, item))
+            if not draft.gets_stored(key):
+                missing.append((key, item))
             env.pop(key, None)
         else:
             env[key] = found if item.is_variable else _literal(found)
@@ -79,7 +80,7 @@ def _value(draft: ServiceDraft, key: str, item: Item) -> str:
     if is_kept or (item.is_variable and not draft.project.has_dotenv and draft.project.direct is None):
         draft.unset.append(item.unset[0])
         return f"$E:{item.unset[0]}"
-    if item.unset:
+    if not all(map(draft.gets_stored, item.unset)):
         what = "the variable is empty" if item.is_variable else "it is missing in the text"
         if item.is_variable and not draft.project.has_dotenv:
             what += f"; for the node's variable, write `{key}: $E:{item.unset[0]}` in `env` of zlayer.yaml"

@@ -17,7 +17,7 @@ from zlayer.convert.project import Reader
 from zlayer.convert.service_draft import ServiceDraft
 from zlayer.convert.value_sources import PLACEHOLDER
 from zlayer.errors import NotServedError
-from zlayer.model.deployment import ANONYMOUS
+from zlayer.model.deployment import ANONYMOUS, ZONE_FILE_LABEL
 from zlayer.spec import translate
 
 Lister = Callable[[str], list[str] | None]  # the names in a folder, or None if the path is no folder
@@ -176,6 +176,8 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
             draft.set_field("env.TZ", zone, item)
         elif "TZ" not in draft.fields.get("env", {}):
             draft.add_remark(item, "volumes", f"{mount.target} was left out: write the time zone as TZ in env")
+        if mount.target == _CLOCK[0] and "TZ" in draft.fields.get("env", {}):  # the image may have no zone files
+            draft.set_field("labels", {**draft.fields.get("labels", {}), ZONE_FILE_LABEL: "true"}, item)
         return
     path = draft.project.path(mount.source, item)
     if path in _USUAL_DEVICES:

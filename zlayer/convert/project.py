@@ -46,6 +46,7 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     may_copy: Callable[[str, bool], bool] = lambda _path, _is_deployed: True
     check_values: Callable[[str], None] = lambda _: None  # raises if a file's variables or secret must not be sent
     origins: Origins | None = None  # of the running revision
+    stored: Mapping[str, Sequence[str]] = {}  # see `OriginsView.variables`
     git: Git = Git()
     limits_restarts: bool = True  # False: the server has a release before 0.4.0
     stores_tokens: bool = False  # False: a value that only looks like a key becomes no new secret
@@ -68,6 +69,8 @@ class Project(msgspec.Struct, frozen=True):
     folder: str = "/"  # the folder of the deployment file, at which its relative paths start
     has_dotenv: bool = False
     direct: Direct | None = None  # None: the result is a file that replaces the compose files
+    settings: dict[str, Item] = {}  # the keys `name` and `include`
+    included_values: dict[str, str] = {}  # the variables that only included projects have
 
     def path(self, text: str, item: Item) -> str:
         """Return the absolute path for a path in the file of `item`. `~` is the user's home folder."""
@@ -140,6 +143,7 @@ def read_project(
     replaced: list[Substitution] = []
     text = None if raw is None else _text(raw, ".env")
     variables = sources.read_variables(posixpath.join(folder, ".env"), text, environment, replaced.append)
+    variables.stored = known.stored
     loader = _Loader(read, direct, sources)
     whole = Item({}, files[0])
     for file in files:
@@ -173,6 +177,8 @@ def read_project(
         folder=target or folder,
         has_dotenv=raw is not None,
         direct=direct,
+        settings={key: whole.map[key] for key in ("name", "include") if key in whole.map},
+        included_values=loader.included_values,
     )
 
 
@@ -189,6 +195,7 @@ class _Loader:
         self._direct = direct
         self._read = read
         self.folders: dict[str, str] = {}
+        self.included_values: dict[str, str] = {}
 
     def load(self, file: str, folder: str, variables: Variables, depth: int = 0) -> Item:
         """Return a file's tree, merged with its includes and extended services."""
@@ -214,7 +221,9 @@ class _Loader:
         for name in [posixpath.join(folder, one.text) for one in named] or [posixpath.join(below, ".env")]:
             raw = read_values(name, self._read, self._direct)
             found = self._sources.read_file(name, None if raw is None else _text(raw, name), variables) or {}
-            variables = variables.overriding({key: value for key, value in found.items() if value is not None})
+            values = {key: value for key, value in found.items() if value is not None}
+            variables = variables.overriding(values)
+            self.included_values = values | self.included_values
         whole = Item({}, files[0])
         for file in files:
             whole = merge(whole, self.load(file, below, variables, depth + 1))

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.project import Project
 from zlayer.convert.remarks import Remark
+from zlayer.model.origins import BUILT_SERVICES
 
 _NOT_IN_NAMES = re.compile(r"[^a-z0-9-]+")
 _MAX_NAME_CHARS = 63
@@ -75,6 +76,11 @@ class ServiceDraft:
         for network in networks.map.values() if networks else ():
             found += [alias.text for alias in network.map.get("aliases", Item([])).items]
         return [self.old_name, *found]
+
+    def gets_stored(self, variable: str) -> bool:
+        """Return whether the server has a value of `zlayer env set` for this service."""
+        receivers = self.project.direct.stored.get(variable, ()) if self.project.direct else ()
+        return self.name in receivers or (BUILT_SERVICES in receivers and self.get("build") is not None)
 
     def get(self, key: str) -> Item | None:
         """Return a value of the compose file, or None if it is missing or empty."""

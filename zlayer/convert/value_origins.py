@@ -13,6 +13,7 @@ from zlayer.convert.project import Project
 from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
 from zlayer.convert.tokens import has_token
+from zlayer.convert.value_places import trace_insertions
 from zlayer.convert.value_sources import (
     PLACEHOLDER,
     SERVER,
@@ -53,7 +54,12 @@ class ValueOrigins(msgspec.Struct, frozen=True, kw_only=True):
     variables: dict[str, str] = {}  # for builds: all whose value is known here
 
 
-def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapping[str, str]) -> ValueOrigins:
+def trace_values(
+    project: Project,
+    drafts: Sequence[ServiceDraft],
+    omitted_services: Sequence[ServiceDraft],
+    secrets: Mapping[str, str],
+) -> ValueOrigins:
     """Return the origins of a project's values. `secrets`: the passwords that were moved out of the drafts."""
     sources, templates, asked = project.sources, _Templates(project, drafts, secrets), {*project.variables.asked}
     whole = {entry.file for draft in drafts for entry in draft.entries.values()}
@@ -82,8 +88,9 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         tracked=tuple(sorted(sources.tracked)),
         secrets=secret,
         texts=dict(_list_recipes(drafts, files, inserted)),
-        unset=tuple(sorted({name for draft in drafts for item in draft.compose.walk() for name in item.unset})),
+        unset=tuple(sorted({name for draft in drafts for name in _list_unset(draft)})),
         arguments=tuple(sorted(arguments)),
+        insertions=trace_insertions(project, drafts, omitted_services, secrets),
     )
     known = {name: value for name, value in sources.values.items() if not PLACEHOLDER.search(value)}
     kept: Values = {name: sources.values[name] for name in inserted if sources.source_of[name] == SERVER}
@@ -106,6 +113,13 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         lacks_dotenv=sources.dotenv in sources.lacking,
         variables=known,
     )
+
+
+def _list_unset(draft: ServiceDraft) -> Iterator[str]:
+    """Yield the names that have neither a value nor a default, and that the server does not fill in."""
+    for key, value in draft.compose.map.items():
+        names = (name for item in value.walk() for name in item.unset)
+        yield from (name for name in names if key != "environment" or not draft.gets_stored(name))
 
 
 def _list_given(sources: ValueSources, origins: Origins) -> Iterator[tuple[str, str]]:

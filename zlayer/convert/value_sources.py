@@ -53,6 +53,12 @@ class ValueSources:
         self.values: dict[str, str] = {}  # the variables of the compose files
         self.source_of: dict[str, str] = {}  # of each of `values`: a file, SHELL or SERVER
         self.dotenv = ""
+        self.written_in: dict[tuple[str, str], str] = {}  # by file and variable: its text, if that inserts others
+
+    @property
+    def written(self) -> dict[str, str]:
+        """The lines of `.env` that insert other variables, by name."""
+        return {name: text for (file, name), text in self.written_in.items() if file == self.dotenv and text}
 
     def name_of(self, path: str) -> str:
         """Return the name of the file with this absolute path."""
@@ -108,10 +114,15 @@ class ValueSources:
             self.incomplete.add(name)
             return with_placeholders(variable, template)
 
+        def note_written(variable: str, written: str) -> None:
+            self.written_in[name, variable] = written
+
         if scope is None:
             values = {key: keep_secret(key) if one == "" else one for key, one in read_raw_env_file(text or "").items()}
         else:
-            values = read_env_file(text or "", scope, name, on_substitution, if_empty=keep_secret)
+            values = read_env_file(
+                text or "", scope, name, on_substitution, if_empty=keep_secret, on_written=note_written
+            )
         if not values and not is_source:
             self.lacking.add(name)
             values = {key: template and with_placeholders(key, template) for key, template in recorded.items()}

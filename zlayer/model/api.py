@@ -403,6 +403,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""  # what to do about the failed revision, or about the worst condition of a service
     note: str = ""  # of the deploy that the current revision stems from, such as a git commit
     is_asleep: bool = False  # it is ready, and nothing runs until the next request
+    continues: int = 0  # if only variables or secrets have changed since a deploy: that deploy's revision
     taken: str = ""  # with `images_from`: the services whose images the request has taken, and from which revision
     copied: tuple[str, ...] = ()  # of a new preview: reports about the data that the request has copied
     verdict: Verdict | None = None  # the worst of its services; null: the server is of an earlier release

@@ -21,6 +21,7 @@ from zlayer.config import RuntimeLimits
 from zlayer.model.edge.http_rules import BasicAuth, HttpRules
 from zlayer.model.edge.static import Static
 from zlayer.model.previews import PREVIEW, PreviewPolicy
+from zlayer.model.security.insertions import Reach, Replacement
 from zlayer.model.text_references import find_references
 
 Rtype: TypeAlias = Literal["service", "job", "cron"]
@@ -756,6 +757,7 @@ class StandbyPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 WRITTEN_DOCKERFILE = "zlayer.Dockerfile"  # the `file` of a build that `zlayer ship` has written
+ZONE_FILE_LABEL = "zlayer.zone-file"  # the node gives the service the file of the time zone in its TZ
 IN_ENDPOINT = "endpoints."  # start of the places in `Service.secret_places` that no container needs
 
 
@@ -819,6 +821,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     restarts: int = 0  # not in the file: how often `zlayer restart` replaced the containers
     secrets: dict[str, int] = {}  # not in the file: the version of each secret in use
     variables: dict[str, str] = {}  # not in the file: the secret of each variable that it gets by `zlayer env set`
+    replaced: dict[str, Replacement] = {}  # not in the file: the entries of `env` into which stored values are inserted
     live_passwords: tuple[str, ...] = ()  # not in the file: secrets whose new value its database gets without a restart
     data_place: DataPlace | None = None  # not in the file: set if its image or volume shows more than the file
 
@@ -842,6 +845,9 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
             source, secret = env_source(value)
             if source == "secret":
                 places.setdefault(secret, f"env.{name}")
+        for name, replacement in self.replaced.items():
+            for secret in replacement.secrets:
+                places.setdefault(secret, f"env.{name}")
         for file in self.files:
             if file.secret is not None:
                 places.setdefault(file.secret, f"files {file.target}")
@@ -859,7 +865,13 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         """The secrets that must be text, because variables or other texts contain them."""
         sources = [env_source(value) for value in self.container_env.values()]
         sources += [reference for text in self.filled_texts.values() for reference in find_references(text)]
+        sources += [("secret", secret) for one in self.replaced.values() for secret in one.secrets]
         return frozenset(name for source, name in sources if source == "secret")
+
+    @property
+    def stored_variables(self) -> dict[str, str]:
+        """The secrets of the stored variables that the service gets, also inside of other variables, by name."""
+        return self.variables | {name: secret for one in self.replaced.values() for name, secret in one.stored.items()}
 
     @property
     def filled_texts(self) -> dict[str, str]:
@@ -962,6 +974,8 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     branch: str = ""  # of a preview: the last part of its name
     data_from: str = ""  # of a preview: the environment whose data it has started with; empty: none
     variables: dict[str, tuple[str, ...]] = {}  # not in the file: `StoredVariable.services` of those that are set
+    reaches: dict[str, Reach] = {}  # not in the file: `StoredVariable.reach` of those that have one
+    overridden: tuple[str, ...] = ()  # not in the file: the stored variables for which a sender has a newer value
 
     @property
     def grantee(self) -> str:

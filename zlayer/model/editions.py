@@ -86,6 +86,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Service.disposable": 6,
         "Targets.concurrency": 6,
         "StandbyRecord.mark": 6,  # an older leader would never end the hold of a database
+        **dict.fromkeys(("Service.replaced", "Deployment.reaches", "Deployment.overridden"), 7),
+        **dict.fromkeys(("StoredVariable.reach", "StoredVariable.former"), 7),
     }
 )
 

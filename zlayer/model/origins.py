@@ -6,9 +6,11 @@ variable's value with `${S:name}` in the place of each secret, or UNKNOWN.
 
 import msgspec
 
+from zlayer.model.security.insertions import Insertions
 from zlayer.model.text_references import find_references
 
 UNKNOWN = "${E:_}"  # the template of a confidential value without its own secret, such as a part of a password
+BUILT_SERVICES = "*"  # among the receivers of a stored variable: each service with a build, also a new one
 
 
 class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -45,6 +47,7 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     fetched: tuple[str, ...] = ()  # submodules, and files of Git LFS, that were used with their content
     public: dict[str, tuple[str, ...]] = {}  # by an env file that a build has copied: its variables for the browser
     consents: tuple[str, ...] = ()  # only in a request: hashes of the outside paths that the sender has agreed to send
+    insertions: Insertions | None = None  # None: no compose project, or a sender of release 0.6.0 or earlier
 
     @property
     def given_secrets(self) -> set[str]:
@@ -83,6 +86,7 @@ class OriginsView(msgspec.Struct, frozen=True, kw_only=True):
     is_deleted: bool = False  # `spec` and `origins` are those from before `zlayer down`
     caller: str = ""  # a hash of the caller's key or CI rule; empty on the unix socket, whose user many people share
     consents: tuple[str, ...] = ()  # see `RevisionRecord`
+    variables: dict[str, tuple[str, ...]] = {}  # those of `zlayer env set`, each with the services that it is for
 
 
 class SentLayer(msgspec.Struct, frozen=True, kw_only=True):

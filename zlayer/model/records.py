@@ -59,6 +59,8 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     # replicas of their clients wait.
     unset_logins: dict[str, str] = {}
     rolled_back_reason: Reason | None = None  # None also in records of releases up to 0.5.0
+    # If only variables or secrets have changed: the revision whose deploy, and whose pause, this one continues
+    continues: int = 0
 
     def expires_at(self, production: "DeploymentRecord | None") -> float:
         """Return when this preview is removed. `production`: the record of its app, if that exists."""
@@ -205,6 +207,10 @@ class RolloutRecord(msgspec.Struct, frozen=True, kw_only=True):
     # The newest revision in which a replica with data was ready, and so may have converted the data; 0: none
     data_revision: int = 0
     reason: Reason | None = None  # of `message` when the rollout has failed; None also up to release 0.5.0
+
+    def is_paused_since(self, revision: int) -> bool:
+        """Return whether this is a paused rollout to `revision` or a later one."""
+        return self.state == "rolling" and self.paused_at is not None and self.revision >= revision
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):

@@ -73,6 +73,10 @@ def _fingerprint(service: Service) -> str:
     secrets = {name: used for name, used in service.secrets.items() if not places.get(name, "").startswith(IN_ENDPOINT)}
     secrets = {name: used for name, used in secrets.items() if name not in service.live_passwords}
     parts |= {"secrets": secrets} if secrets else {}
+    if service.replaced:
+        parts["replaced"] = {
+            key: (one.list_pieces(), one.list_pieces(one.stored)) for key, one in service.replaced.items()
+        }
     parts |= {"filled": service.filled} if service.filled else {}
     parts["overlays"] = [service.network.overlays.service.enabled, service.network.overlays.global_.enabled]
     parts |= {"keep_files": True} if service.keep_files else {}

@@ -46,7 +46,8 @@ def differences(before: Deployment | None, after: Deployment) -> tuple[FieldChan
 
 def describe_variables(service: Service) -> ServiceVariables:
     """Return the service's variables as `differences` shows them, and the names of its secrets."""
-    env = {name: _shown(("env", name), value, value) for name, value in sorted(service.container_env.items())}
+    texts = service.container_env | {name: one.describe() for name, one in service.replaced.items()}
+    env = {name: _shown(("env", name), value, value) for name, value in sorted(texts.items())}
     return ServiceVariables(env=env, secrets=dict(sorted(service.secrets.items())))
 
 
@@ -115,7 +116,7 @@ def _fields(service: Service) -> _Fields:
         found["image"] = (service.image.digest, service.image.digest)
     for name, version in service.secrets.items():
         found[f"secrets.{name}"] = (str(version), f"version {version}")
-    for name in service.variables:
+    for name in service.stored_variables:
         found[f"variables.{name}"] = ("stored",) * 2
     if service.restarts:
         found["restarts"] = (str(service.restarts),) * 2

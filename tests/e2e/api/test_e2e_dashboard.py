@@ -310,8 +310,10 @@ async def test_variables_are_set_pasted_and_removed_at_both_widths(shared: Insta
         async with browsing(tmp_path) as browser:
             await open_page(browser, link, "#/deployment/shop")
             await browser.until("!!document.getElementById('variable-name')")
-            await save({"variable-name": "STRIPE_KEY", "variable-value": "marmot $1"}, "variable-service")
+            await save({"variable-name": "STRIPE_KEY", "variable-value": "marmot $1\n"}, "variable-service")
+            await browser.run("document.getElementById('variable-value').focus()")
             await browser.until("!!document.querySelector('[aria-label=\"Remove STRIPE_KEY\"]')")
+            assert await browser.run("document.activeElement.id") == "variable-value"  # also after a new revision
             await browser.run("document.querySelector('.variables details').open = true")
             await save({"dotenv": "export LEVEL=marmot\nDEBUG=1\nPLAIN=2"}, "dotenv-service")
             await browser.until("document.body.innerText.includes('skipped DEBUG')")

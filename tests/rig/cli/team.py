@@ -26,10 +26,10 @@ from zlayer.client.api_client import ApiClient
 from zlayer.client.transport import TlsTransport
 from zlayer.errors import ZlayerError
 from zlayer.link.work import FindConflicts
-from zlayer.model.deployment import Service, Volume, env_source
+from zlayer.model.deployment import Service, Volume
 from zlayer.model.records import RevisionRecord
-from zlayer.model.text_references import fill_in
 from zlayer.node.agent.volumes import sent_files
+from zlayer.node.runtime.workload.process_spec import resolve_env
 
 T = TypeVar("T")
 IMAGE = "registry.test/web:1"
@@ -117,14 +117,12 @@ class Server:
     def env(self, name: str, service: str = "web") -> dict[str, str]:
         """Return the variables that a container would get."""
         spec = self.service(name, service)
+        return self.env_of(spec)
 
-        def read(_: str, secret: str) -> str:
-            return self.call(self.plane.secrets.read_values(secret))[spec.secrets[secret]].decode()
-
-        parts = {key: env_source(text) for key, text in spec.container_env.items()}
-        return {
-            key: read(kind, text) if kind == "secret" else fill_in(text, read) for key, (kind, text) in parts.items()
-        }
+    def env_of(self, spec: Service) -> dict[str, str]:
+        """Return the variables that the node's code gives a container of this service."""
+        values = {name: self.call(self.plane.secrets.read_values(name))[one] for name, one in spec.secrets.items()}
+        return resolve_env(spec.container_env, {}, values, filled=spec.filled, replaced=spec.replaced)
 
     def files(self, name: str, target: str) -> dict[str, str]:
         """Return the files in the image of a mount."""

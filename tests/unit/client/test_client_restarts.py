@@ -9,8 +9,9 @@ import msgspec
 import pytest
 
 from zlayer.cli.app.deploy import follow_deploy
+from zlayer.cli.app.progress import continues_after_interrupt
 from zlayer.client import restarts
-from zlayer.client.api_client import ApiClient
+from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import UnreachableError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, Verdict
 
@@ -78,3 +79,9 @@ def test_a_read_after_the_deploy_fails_at_once(server):
     follow_deploy(client, ACCEPTED)
     with pytest.raises(UnreachableError):
         client.get("/api/v1/events", list)
+
+
+def test_a_key_that_expires_during_the_wait_does_not_end_the_deploy(capsys):
+    with pytest.raises(ApiError), continues_after_interrupt("shop", "zlayer status shop"):
+        raise ApiError(401, {"message": "the token has expired"})
+    assert "shop continues anyway. With a valid key: zlayer status shop" in capsys.readouterr().err

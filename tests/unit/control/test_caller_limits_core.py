@@ -47,15 +47,17 @@ def refusal(asked: str, *, shop: str | None = None, bank: str = "", limits: Call
     return ""
 
 
-def fields_below(kind: object) -> Iterator[str]:
+def fields_below(kind: object, outer: tuple[object, ...] = ()) -> Iterator[str]:
     """Yield RECORD.FIELD for all fields at any depth; a field that is declared as outside stands for its parts."""
+    if kind in outer:  # a record that contains itself
+        return
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         for field in msgspec.structs.fields(kind):
             yield (name := f"{kind.__name__}.{field.name}")
             if name not in OUTSIDE:
-                yield from fields_below(field.type)
+                yield from fields_below(field.type, (*outer, kind))
     for part in typing.get_args(kind):
-        yield from fields_below(part)
+        yield from fields_below(part, outer)
 
 
 def test_every_field_of_the_spec_declares_whether_it_leads_outside_its_deployment() -> None:

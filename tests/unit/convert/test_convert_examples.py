@@ -14,7 +14,7 @@ from zlayer.spec import parse
 EXAMPLES = Path(__file__).parents[3] / "examples" / "apps"
 # Fields in which an example differs on purpose; its comments give the reason. TZ is that of the converting machine.
 CHANGED = {
-    "gitea": {"server.env.TZ"},
+    "gitea": {"server.env.TZ", "server.labels.zlayer.zone-file"},
     "postfix": {"postfix.endpoints.0.expose", "postfix.endpoints.0.listen"},
 }
 

@@ -66,7 +66,7 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
         recorded -= {"data_place"}  # by its image and volume
         recorded -= {"granted"}  # by an admin's consent
     if table.record.__name__ in ("Service", "Deployment"):
-        recorded -= {"variables"}  # by `zlayer env`
+        recorded -= {"variables", "replaced", "reaches", "overridden"}  # by `zlayer env`
     if table.record.__name__ == "Deployment":
         recorded -= {"base", "environment", "branch", "previews", "data_from", "generated"}  # by `environments`, `$R:`
     if table.record.__name__ == "ImageSpec":

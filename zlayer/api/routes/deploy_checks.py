@@ -19,6 +19,7 @@ from zlayer.api.auth.authorization import (
 from zlayer.api.auth.callers import caller_hash
 from zlayer.api.built_sites import check_new_sites
 from zlayer.api.deps import ServerDeps
+from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
@@ -111,6 +112,7 @@ async def check_deploy(
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, taken_back)
     if data.secret_hashes:
         secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
+    sent = {secret.after.name: data.secrets[secret.after.name] for secret in staged}
     submission = Submission(
         secrets=staged,
         origins=data.origins,
@@ -119,7 +121,10 @@ async def check_deploy(
         edits=data.edits,
         file=name_file(data),
         consents=tuple(consents.values()),
+        overridden=await find_overridden(deps, spec, data.origins, sent),
     )
+    warnings += deps.admission.variable_warnings(spec, submission)
+    warnings += await warn_of_former_hosts(deps, spec)
     losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission) + tuple(conflicts.values())
     answered = None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec)
     return CheckedDeploy(
@@ -163,7 +168,6 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         warnings += describe_consent(deployment)
     for service in deployment.services.values():
         check_image(request, service.image.name)
-    warnings += deps.admission.variable_warnings(deployment)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     warnings += await deps.data.continuous.warnings(deployment) if deps.data.continuous else ()
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)

@@ -1,15 +1,17 @@
 """Routes for the variables that the server keeps for a deployment. No route returns a stored value."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+import msgspec
 from litestar import Request, get, post
 from litestar.params import FromPath, FromQuery, JSONBody
 
 from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
+from zlayer.api.former_values import has_value, hash_former_values
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
 from zlayer.api.variable_requests_core import VariablePlan, plan_request
@@ -18,9 +20,10 @@ from zlayer.control.admission.variable_revisions import list_changed_services
 from zlayer.control.changes import MAX_TRIES, conflict_error
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.secrets_core import with_versions
-from zlayer.control.secrets.variable_changes_core import VariableState
-from zlayer.control.secrets.variables_core import list_views, with_variables
+from zlayer.control.secrets.variable_state_core import VariableState
+from zlayer.control.secrets.variables_core import Context, list_views, with_variables
 from zlayer.errors import ForbiddenError
+from zlayer.model.security.secrets import StoredVariable
 from zlayer.model.security.variables import VariablesRequest, VariablesResult, VariablesRevision, VariableView
 from zlayer.model.storage.volumes import list_some
 from zlayer.model.workload import fingerprint
@@ -41,7 +44,7 @@ async def list_variables(
     state = deps.admission.read_variables(name, environment)
     if not all(visible_to(request)(spec.name) for spec in state.specs):
         raise ForbiddenError(f"you may not read {state.owner.grantee}", fix="leave out `environment`")
-    return list_views(state.owner, state.specs, state.secrets.values())
+    return list_views(state.owner, state.specs, state.secrets.values(), state.uses)
 
 
 @post(_PATH, status_code=200, tags=["Secrets"], responses=problems(400, 404, 409, 413, 422), opt={"role": "operator"})
@@ -52,47 +55,78 @@ async def change_variables(
 
     Later deploys keep the variables. If the file gives a name as a secret of this deployment alone, that secret is
     changed; 409 if the file gives it in another way. Such lines of `dotenv` are skipped with a warning instead.
+
+    In a compose project, a value replaces `${NAME}` in the services' variables; 409 if another place, such as an image
+    or a port, would keep the old value. A paused rollout stays paused.
     """
     for _ in range(MAX_TRIES):
         state = deps.admission.read_variables(name, data.environment, is_changed=True)
         plan = await asyncio.to_thread(plan_request, state, data)
-        staged = await _stage(deps, state, plan)
-        await _check_restarts(deps, state, list(staged.values()))
+        staged = await _stage(deps, state, plan, data)
+        secrets = [secret for found in staged.values() for secret in found]
         removed = [variable for variable in staged if variable in data.remove]
         stored = [variable for variable in staged if variable not in data.remove]
+        await _check_restarts(deps, state, secrets, stored)
         log_write(request, "change-variables", state.owner.grantee, set=stored, removed=removed)
         try:
-            revisions = await _store(deps, request, state, list(staged.values()), _describe_change(stored, removed))
+            revisions = await _store(deps, request, state, secrets, stored, _describe_change(stored, removed))
         except StaleSecretError:
             continue
-        return VariablesResult(changed=tuple(staged), revisions=revisions, warnings=plan.warnings)
+        chosen = {plan.choices[name].secret for name in stored}
+        versions = {secret.after.name: secret.after.version for secret in secrets if secret.after.name in chosen}
+        return VariablesResult(changed=tuple(staged), revisions=revisions, warnings=plan.warnings, versions=versions)
     raise conflict_error(f"the variables of {name}")
 
 
-async def _stage(deps: ServerDeps, state: VariableState, plan: VariablePlan) -> Mapping[str, StagedSecret]:
+async def _stage(
+    deps: ServerDeps, state: VariableState, plan: VariablePlan, request: VariablesRequest
+) -> Mapping[str, Sequence[StagedSecret]]:
     """Return the secrets that change, by the name of their variable."""
     staged = {}
     for name, choice in plan.choices.items():
-        secret = await deps.secrets.stage_variable(
-            choice.secret, plan.values.get(name), choice.variable, state.owner.grantee, deps.data.passwords.check
-        )
-        if secret is not None:
-            staged[name] = secret
+        value, is_stored = plan.values.get(name), state.find_stored(name) is not None
+        is_pasted = value is not None and name not in request.values
+        if is_pasted and not is_stored and await has_value(deps, state, name, plan.values[name]):
+            continue  # the line stays the project's, so that the next deploy may change or remove it
+        changes = [(choice.secret, choice.variable), *((secret, None) for secret in choice.further)]
+        secrets = [await _stage_secret(deps, state, secret, value, variable) for secret, variable in changes]
+        if choice.reserve is not None and (any(secrets) or is_stored):
+            secrets.append(await _stage_secret(deps, state, state.owner.name_secret(name), value, choice.reserve))
+        is_overridden = choice.variable is not None and any(name in spec.overridden for spec in state.specs)
+        if any(secrets) or is_overridden:
+            staged[name] = [secret for secret in secrets if secret is not None]
     return staged
 
 
-async def _check_restarts(deps: ServerDeps, state: VariableState, staged: Sequence[StagedSecret]) -> None:
+async def _stage_secret(
+    deps: ServerDeps, state: VariableState, secret: str, value: str | None, variable: StoredVariable | None
+) -> StagedSecret | None:
+    if variable is not None and value is not None and state.can_insert:
+        variable = msgspec.structs.replace(variable, former=await hash_former_values(deps, state, variable.name))
+    return await deps.secrets.stage_variable(secret, value, variable, state.owner.grantee, deps.data.passwords.check)
+
+
+async def _check_restarts(
+    deps: ServerDeps, state: VariableState, staged: Sequence[StagedSecret], names: Collection[str]
+) -> None:
     """Raise if new containers would lose data that the present ones have outside of volumes."""
     secrets = {**state.secrets, **{secret.after.name: secret.after for secret in staged}}
     for spec in state.specs:
-        after = with_versions(with_variables(spec, secrets.values(), state.production), secrets)
+        overridden = tuple(name for name in spec.overridden if name not in names)
+        context = Context(state.production, spec, state.find_insertions(spec), overridden)
+        after = with_versions(with_variables(spec, secrets, context), secrets)
         changed = list_changed_services(spec, after)
         replaced = [name for name in changed if fingerprint(after.services[name]) != fingerprint(spec.services[name])]
         await check_restart(deps, spec, replaced, {})
 
 
 async def _store(
-    deps: ServerDeps, request: Caller, state: VariableState, staged: Sequence[StagedSecret], why: str
+    deps: ServerDeps,
+    request: Caller,
+    state: VariableState,
+    staged: Sequence[StagedSecret],
+    names: Collection[str],
+    why: str,
 ) -> tuple[VariablesRevision, ...]:
     """Store the secrets with the first deployment's revision. Further ones are previews, which follow."""
     revisions = []
@@ -102,6 +136,7 @@ async def _store(
             staged,
             by=caller_name(request),
             why=why,
+            reclaimed=names,
             traceparent=request.headers.get("traceparent", ""),
             answered=await deps.ask_sites(spec) if spec is not None and deps.ask_sites is not None else None,
         )

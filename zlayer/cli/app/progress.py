@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator
+from http import HTTPStatus
 from types import TracebackType
 from typing import Protocol, Self
 
@@ -10,6 +11,7 @@ import msgspec
 
 from zlayer.base.redact import without_controls
 from zlayer.cli.output import format_age, is_terminal, printable, slashed_name
+from zlayer.client.api_client import ApiError
 from zlayer.model.api import DeploymentProgress, ReplicaView
 
 _MARKS = {"ready": "✔", "running": "●", "stopped": "✘"}
@@ -40,11 +42,16 @@ def show_progress(*, is_erased: bool = False) -> Progress:
 
 @contextlib.contextmanager
 def continues_after_interrupt(name: str, command: str) -> Iterator[None]:
-    """In a block that only waits: on Ctrl-C, print that the operation continues, and the command to type next."""
+    """In a block that only waits: on Ctrl-C, or if the key expires, print that the operation continues, and the command
+    to type next."""
     try:
         yield
     except KeyboardInterrupt:
         click.echo(f"\n{name} continues anyway: {command}", err=True)
+        raise
+    except ApiError as exc:
+        if exc.status == HTTPStatus.UNAUTHORIZED:
+            click.echo(f"only the wait has ended, and {name} continues anyway. With a valid key: {command}", err=True)
         raise
 
 

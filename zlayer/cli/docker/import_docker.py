@@ -23,8 +23,8 @@ from zlayer.cli.docker.project_files import check_kept_file, rename_public_image
 from zlayer.cli.docker.projects_core import Grouped, Project, group, list_outsiders, routers_to_stop
 from zlayer.cli.output import format_table, printable
 from zlayer.cli.parameters import DURATION
-from zlayer.cli.secrets.secret import PATH as SECRETS_PATH
 from zlayer.cli.secrets.secret import import_file
+from zlayer.cli.secrets.secret_input import PATH as SECRETS_PATH
 from zlayer.cli.settings.installed import unit_settings
 from zlayer.cli.spec.convert_steps import first_steps, setting_steps
 from zlayer.client.api_client import ApiClient

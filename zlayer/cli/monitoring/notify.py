@@ -10,7 +10,7 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
-from zlayer.cli.secrets.secret import read_value
+from zlayer.cli.secrets.secret_input import read_value
 from zlayer.model.notices import NoticeTargetRequest, NoticeTargetView, SendResult
 
 PATH = "/api/v1/notices/targets"

@@ -13,7 +13,7 @@ from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, format_table, output_option, print_for_programs
 from zlayer.cli.remote.access import ROLES, deployment_option
-from zlayer.cli.secrets.secret import read_value
+from zlayer.cli.secrets.secret_input import read_value
 from zlayer.model.security.sign_in import GrantRequest, GrantView, ProviderRequest, ProviderView
 
 _PROVIDERS = "/api/v1/access/providers"

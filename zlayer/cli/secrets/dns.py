@@ -22,7 +22,7 @@ from zlayer.cli.output import (
     print_for_programs,
     printable,
 )
-from zlayer.cli.secrets.secret import PATH, read_value
+from zlayer.cli.secrets.secret_input import PATH, read_value
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import CertificateView, NodeView
 from zlayer.model.edge.address_hosts import address_of, is_public_address

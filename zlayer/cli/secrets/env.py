@@ -1,11 +1,10 @@
 """`zlayer env`: variables that the server keeps for a deployment, beside its file."""
 
+import re
 import sys
 import time
 from collections.abc import Sequence
-from http import HTTPStatus
 from pathlib import Path
-from urllib.parse import urlencode
 
 import click
 
@@ -16,20 +15,18 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, names_of, output_option, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, environment_option
 from zlayer.cli.project_folder import read_project
-from zlayer.cli.secrets.secret import read_bytes, read_value
-from zlayer.client.api_client import ApiClient, ApiError, deployment_path
-from zlayer.client.responses import decode_response
+from zlayer.cli.secrets.secret_input import read_bytes, read_value
+from zlayer.cli.secrets.stored_variables import read_variables, send_variables
+from zlayer.client.api_client import ApiClient
 from zlayer.errors import DeployFailedError, TimedOutError
-from zlayer.model.api import DeploymentProgress
 from zlayer.model.security.variables import (
     VARIABLE_NAME,
     VariablesRequest,
-    VariablesResult,
-    VariablesRevision,
     VariableView,
 )
 
 _SOURCES = {"stored": "zlayer env", "file": "the file", "node": "the node"}
+_DOTTED_NAME = re.compile(r"[A-Za-z_]\w*(?:[.-]\w+)+", re.ASCII)
 
 
 @click.group(cls=AliasGroup)
@@ -73,7 +70,8 @@ def list_variables(deployment: str, environment: str, output: str) -> None:
     "services",
     multiple=True,
     metavar="NAME",
-    help="Only this service gets them; may be repeated. [as before; else all whose image `ship` has built]",
+    help="Only this service gets them; may be repeated. [as before; else all that insert ${NAME}, or whose image "
+    "`ship` has built]",
 )
 @environment_option
 def set_variables(
@@ -90,8 +88,9 @@ def set_variables(
       zlayer env set shop --from-file .env.production
       zlayer env set shop --env preview --service worker QUEUE=slow
 
-    Of a .env file, values for a laptop are skipped, such as DEBUG and addresses on localhost. `--env preview` sets
-    the variables of all previews.
+    In a compose project, the value replaces ${NAME} in the services' variables. Of a .env file, values for a laptop
+    are skipped, such as DEBUG=1 and addresses on localhost. `--env preview` sets the variables of all previews. A
+    paused rollout stays paused: the value is stored, and the command exits 1.
     """
     values, asked = _parse_arguments(variables)
     if not variables and from_file is None:
@@ -128,37 +127,16 @@ def remove_variables(deployment: str, names: tuple[str, ...], environment: str) 
     _change(connect(), deployment, VariablesRequest(environment=environment, remove=tuple(dict.fromkeys(names))))
 
 
-def read_variables(client: ApiClient, deployment: str, environment: str = "") -> bytes:
-    """Return the server's list of `VariableView`. Raises ApiError."""
-    query = f"?{urlencode({'environment': environment})}" if environment else ""
-    return client.raw("GET", deployment_path(deployment, f"/variables{query}"))
-
-
-def list_stored_variables(client: ApiClient, deployment: str, environment: str = "") -> list[VariableView] | None:
-    """Return the variables of `zlayer env set`; None: the server has no such route or deployment for this caller."""
-    try:
-        raw = read_variables(client, deployment, environment)
-    except ApiError as exc:
-        if exc.status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT):
-            return None
-        raise
-    views = decode_response(raw, list[VariableView], client.transport.where)
-    return [view for view in views if view.source == "stored"]
-
-
-def send_variables(client: ApiClient, deployment: str, request: VariablesRequest) -> VariablesResult:
-    """Change variables, and print the server's warnings. Raises ApiError."""
-    result = client.send("POST", deployment_path(deployment, "/variables"), request, VariablesResult)
-    for warning in result.warnings:
-        click.echo(f"warning: {printable(warning)}", err=True)
-    return result
-
-
 def _parse_arguments(words: Sequence[str]) -> tuple[dict[str, str], list[str]]:
     """Return the values on the command line, and the names without one. No message repeats a word: it may be a key."""
     values, asked = dict[str, str](), dict[str, None]()
     for position, word in enumerate(words, start=1):
         name, has_value, value = word.partition("=")
+        if has_value and _DOTTED_NAME.fullmatch(name):
+            raise click.UsageError(
+                f"the name of variable {position} has a dot or a hyphen. Write underscores, as in "
+                "SPRING_PROFILES_ACTIVE, or put the variable into `env` of the deployment file"
+            )
         if not VARIABLE_NAME.fullmatch(name):
             raise click.UsageError(f"variable {position} is neither NAME nor NAME=VALUE; put no spaces around the =")
         if not has_value:
@@ -188,52 +166,25 @@ def _read_text(name: str, path: Path | None) -> str:
 
 
 def _change(client: ApiClient, deployment: str, request: VariablesRequest) -> None:
+    from zlayer.cli.secrets.variable_rollout import VariableChange, follow_change  # slow to import; `ls` needs none
+
     started_at = time.monotonic()
     result = send_variables(client, deployment, request)
+    words = f"{deployment} --env {request.environment}" if request.environment else deployment
     if not result.revisions:
         names = ", ".join(result.changed)
         click.echo(f"{names}: changed for the next deploy; no service runs now" if names else "nothing has changed")
     failures = []
     for revision in result.revisions:
         try:
-            state = _wait(client, revision)
+            click.echo(follow_change(client, VariableChange(words, request, result, started_at), revision))
         except (DeployFailedError, TimedOutError) as exc:
             # `--env preview` makes a revision in each preview, so wait for the rest before the command fails.
             failures.append(exc)
-        else:
-            took_s = time.monotonic() - started_at
-            click.echo(f"{revision.deployment} revision {revision.revision}: {_describe_end(revision, state, took_s)}")
     for failure in failures[1:]:
         click.echo(f"error: {printable(str(failure))}", err=True)
     if failures:
         raise failures[0]
-
-
-def _wait(client: ApiClient, revision: VariablesRevision) -> DeploymentProgress:
-    from zlayer.cli.app.deploy import wait_for_revision  # slow to import, and `ls` does not need it
-    from zlayer.client.deploy import wait_for_verdict
-
-    with client.restarts.tolerate(None):
-        state = wait_for_revision(client, revision.deployment, revision.revision, timeout_s=None, is_erased=True)
-        wait_for_verdict(client, state, timeout_s=None)
-    return state
-
-
-def _describe_end(revision: VariablesRevision, state: DeploymentProgress, took_s: float) -> str:
-    """Return which services run with the change now. Jobs and stopped services get it at their next start."""
-    changed = [service for service in state.services if service.name in revision.services]
-    ready = [service.name for service in changed if service.rtype == "service" and service.replicas]
-    later = [service.name for service in changed if service.name not in ready]
-    parts = []
-    if ready:
-        parts.append(f"{_join(ready)} {'are' if len(ready) > 1 else 'is'} ready in {took_s:.0f} s")
-    if later:
-        parts.append(f"{_join(later)} will have the change at the next start")
-    return "; ".join(parts) or "no service has changed"
-
-
-def _join(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
 
 
 def _table(views: list[VariableView]) -> Rows:

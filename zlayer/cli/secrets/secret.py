@@ -1,7 +1,5 @@
 """`zlayer secret`: passwords, keys and tokens that deployment files use by name."""
 
-import secrets
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,14 +11,11 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
-from zlayer.cli.secrets.secret_value import Value, parse_value
+from zlayer.cli.secrets.secret_input import PATH, read_bytes, read_value
+from zlayer.cli.secrets.secret_value import Value
 from zlayer.model.edge.dns_zones import SECRET_PREFIX as ZONE_PREFIX
 from zlayer.model.previews import PREVIEW
 from zlayer.model.security.secrets import EVERYONE, SecretRequest, SecretView, describe_preview_readers
-
-PATH = "/api/v1/secrets"
-RANDOM_BYTES = 32  # 43 characters
-MAX_BYTES = 1 << 20  # maximum that is read; more than the node accepts
 
 
 @click.group(cls=AliasGroup)
@@ -122,7 +117,12 @@ def rotate(ctx: click.Context, name: str, from_file: Path | None, is_random: boo
     `zlayer rollout undo`.
     """
     _refuse_value(ctx, name)
-    if name not in names_of(connect().get(PATH, list[SecretView])):
+    views = connect().get(PATH, list[SecretView])
+    if name not in names_of(views):
+        used = [view.name for view in views if view.used_by]
+        endings = (f"/env/{name}", f".{name}", f"-{name.lower().replace('_', '-')}")  # of `env set` and `ship`
+        if meant := [f"`zlayer secret rotate {secret}`" for secret in used if secret.endswith(endings)]:
+            raise click.UsageError(f"there is no secret {name}; for the variable of that name: {' or '.join(meant)}")
         raise click.UsageError(f"there is no secret {name}; `zlayer secret set {name}` creates it")
     _store(name, read_value(name, from_file, is_random=is_random, is_raw=raw), ())
 
@@ -173,7 +173,7 @@ def remove(name: str, yes: bool) -> None:
       zlayer secret rm db-password
     """
     if name.startswith(ZONE_PREFIX):
-        from zlayer.cli.secrets.dns import describe_dependents  # that module imports this one
+        from zlayer.cli.secrets.dns import describe_dependents  # slow to import
 
         domain = name.removeprefix(ZONE_PREFIX)
         for line in (f"this removes the DNS zone {domain}", *describe_dependents(connect(), domain)):
@@ -190,41 +190,6 @@ def _refuse_value(ctx: click.Context, name: str) -> None:
             "other processes can read a value on the command line, and it stays in the shell's history: leave it out "
             "and type it when asked, or pipe it in. If the value is in use already, change it."
         )
-
-
-def read_value(name: str, path: Path | None, *, is_random: bool, is_raw: bool) -> Value:
-    """Return a new random value, or read one from a file, standard input or the terminal. Raises UsageError."""
-    if is_random:
-        if path is not None:
-            raise click.UsageError("--random and --from-file exclude each other")
-        return Value(secrets.token_urlsafe(RANDOM_BYTES))
-    if path is None and sys.stdin is not None and sys.stdin.isatty():  # None: standard input is closed
-        return Value(click.prompt(f"Value of {name}", hide_input=True, confirmation_prompt=True, err=True))
-    value = parse_value(read_bytes(path), is_raw=is_raw)
-    if not (value.text or value.data):
-        raise click.UsageError(f"{_source_name(path)} has no value")
-    if value.warning:
-        click.echo(f"note: {value.warning}", err=True)
-    return value
-
-
-def read_bytes(path: Path | None) -> bytes:
-    """Return the content of a file; for None and `-`, of standard input. Raises UsageError."""
-    if path is None or str(path) == "-":
-        data = sys.stdin.buffer.read(MAX_BYTES + 1) if sys.stdin is not None else b""
-    else:
-        try:
-            with path.open("rb") as file:
-                data = file.read(MAX_BYTES + 1)
-        except OSError as exc:
-            raise click.UsageError(f"{path} cannot be read: {exc.strerror}") from exc
-    if len(data) > MAX_BYTES:
-        raise click.UsageError(f"{_source_name(path)} has more than {MAX_BYTES >> 20} MiB; nothing was stored")
-    return data
-
-
-def _source_name(path: Path | None) -> str:
-    return "standard input" if path is None or str(path) == "-" else str(path)
 
 
 def _warn_of_previews(view: SecretView) -> None:

@@ -8,6 +8,8 @@ import codecs
 
 import msgspec
 
+from zlayer.model.security.secrets import without_line_end
+
 _MARKS = ((codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16"), (codecs.BOM_UTF8, "utf-8-sig"))
 
 
@@ -31,8 +33,7 @@ def parse_value(raw: bytes, *, is_raw: bool) -> Value:
         return Value(data=raw, warning="" if is_raw else "the value is not UTF-8 text, and is kept byte by byte")
     if is_raw or "\0" in text:
         return Value(data=raw)
-    end = len(text.rstrip())
-    line = text[:end] + text[end:].partition("\n")[0].rstrip("\r")  # without newlines and blank lines at the end
+    line = without_line_end(text)
     if "\n" in line:
         return Value(text)
     return Value(line, warning="the value begins or ends with a blank, which is kept" if line != line.strip() else "")

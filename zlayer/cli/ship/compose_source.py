@@ -265,6 +265,7 @@ class _ProjectReader:
             may_copy=self._may_copy,
             check_values=self._outside.check_values,
             origins=self.deployed.origins,
+            stored=self.deployed.view.variables,
             limits_restarts=self._client is None or self.deployed.keeps_origins,
             stores_tokens=running.view.may_store_secrets,
             git=Git(

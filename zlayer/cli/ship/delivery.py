@@ -260,9 +260,15 @@ class Delivery:
         if self.source.values is None or (origins := self._request.origins) is None:
             return
         from zlayer.cli.ship.values.kept_values import record_givers  # slow to import
+        from zlayer.cli.ship.values.values_core import without_new_slices
 
         changed = [name for name in plan.secrets if plan.secrets[name] == "changed"] if plan is not None else ()
         givers = record_givers(self.source, self._deployed, changed)
+        if origins.insertions is not None:
+            unsent = self.source.secrets.keys() - self._secrets.keys() - self._hashes.keys()
+            unsent |= {name for name, change in (plan.secrets if plan else {}).items() if change == "superseded"}
+            before = (self._deployed.origins or Origins()).insertions
+            origins = replace(origins, insertions=without_new_slices(origins.insertions, before, unsent))
         self._request = replace(self._request, origins=replace(origins, givers=givers))
 
     def _print_summary(self, plan: PlanView) -> None:

@@ -69,9 +69,9 @@ def _read_file(file: Path) -> Deployment:
 
 def _with_stored_variables(deployment: Deployment, name: str) -> Deployment:
     """Return the deployment with the variables of `zlayer env set`, which the compose file reads from its `.env`."""
-    from zlayer.cli.secrets.env import list_stored_variables
+    from zlayer.cli.secrets.stored_variables import list_variables
 
-    stored = list_stored_variables(connect(), name) or ()
+    stored = [view for view in list_variables(connect(), name) or () if view.source == "stored" or view.inserted]
     services = {}
     for key, service in deployment.services.items():
         variables = {view.name: f"$E:{view.name}" for view in stored if key in view.services}

@@ -38,12 +38,18 @@ from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult
-from zlayer.control.admission.senders import Submission, find_left_sources, find_revision, list_left_images
+from zlayer.control.admission.senders import (
+    Submission,
+    find_left_sources,
+    find_revision,
+    list_left_images,
+    read_context,
+)
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
 from zlayer.control.secrets.secrets import StagedSecret
-from zlayer.control.secrets.variable_changes_core import VariableState
-from zlayer.control.secrets.variables_core import list_overridden
+from zlayer.control.secrets.variable_state_core import VariableState
+from zlayer.control.secrets.variable_warnings_core import list_warnings
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.diagnosis.conditions import Reason
@@ -56,6 +62,7 @@ from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
+from zlayer.model.security.secrets import SecretRecord
 from zlayer.model.security.variables import VariablesRevision
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.workload import fingerprint
@@ -140,6 +147,7 @@ class Admission:
             consents=current.consents if current is not None else (),
             secrets=tuple(secret.name for secret in usable),
             rotated=tuple(secret.name for secret in usable if secret.is_rotated),
+            variables=variable_revisions.list_stored_for(stored, target),
         )
         left, origins = find_left_sources(stored, target.key)
         if left is not None and (left.base.lower(), left.environment) == (target.base.lower(), target.environment):
@@ -340,11 +348,15 @@ class Admission:
             variable_revisions.check_may_change(stored, state, name)
         return state
 
-    def variable_warnings(self, asked: Deployment) -> tuple[str, ...]:
-        """Return warnings about stored variables that the file overrides, or whose services it lacks."""
+    def read_secrets(self) -> dict[str, SecretRecord]:
+        """Return the records of all secrets, by name."""
         stored = self._changes.read()
-        secrets = (record.value for record in stored.cache.snapshot(stored.tables.secrets).values())
-        return tuple(list_overridden(asked, secrets, revisions.find_production(stored, asked)))
+        return {key[0]: record.value for key, record in stored.cache.snapshot(stored.tables.secrets).items()}
+
+    def variable_warnings(self, asked: Deployment, submission: Submission | None = None) -> tuple[str, ...]:
+        """Return warnings about stored variables that a deploy overrides, removes, or gives to another image."""
+        secrets = self.read_secrets() | {one.after.name: one.after for one in (submission or Submission()).secrets}
+        return tuple(list_warnings(asked, secrets, read_context(self._changes.read(), asked, secrets, submission)))
 
     async def store_variables(
         self,
@@ -355,12 +367,20 @@ class Admission:
         why: str,
         traceparent: str = "",
         answered: Mapping[str, int] | None = None,
+        reclaimed: Collection[str] = (),
     ) -> VariablesRevision | None:
         """Store changed variables, and create a revision if the deployment gets them. Raises StaleSecretError."""
         return await self._change(
             f"deployment {deployment}",
             lambda stored: variable_revisions.store_variables(
-                stored, deployment, staged, by=by, why=why, traceparent=traceparent, answered=answered
+                stored,
+                deployment,
+                staged,
+                by=by,
+                why=why,
+                traceparent=traceparent,
+                answered=answered,
+                reclaimed=reclaimed,
             ),
         )
 

@@ -14,6 +14,7 @@ from zlayer.config import Config, NetworkConfig
 from zlayer.control.admission.former_sites_core import with_former_sites
 from zlayer.control.admission.grants_core import keep_consent
 from zlayer.control.admission.proxy_limits_core import check_hosts_and_endpoints, check_ports
+from zlayer.control.admission.renames_core import advise_on_rename
 from zlayer.control.scaling.autoscale_core import has_targets
 from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
 from zlayer.model.databases.recognition import with_places_of
@@ -168,7 +169,7 @@ def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
             if image.digest == current.image.digest:
                 image = msgspec.structs.replace(image, architectures=current.image.architectures)
             carried = msgspec.structs.replace(
-                service, image=image, restarts=current.restarts, variables=current.variables
+                service, image=image, restarts=current.restarts, variables=current.variables, replaced=current.replaced
             )
             services[name] = _without_new_default(_without_auto_upgrade(carried, current), current)
     return msgspec.structs.replace(spec, services=services)
@@ -333,11 +334,15 @@ def _check_claims(spec: Deployment, existing: ExistingRecords, config: Config) -
     claims = [claim for other in existing.others for claim in claims_of(other, **ports)] + own
     for first, claim, why in (*find_conflicts(claims), *find_mixed_headers(claims)):
         if claim.deployment == spec.name:
+            fix = f"{conflict_fix(first, claim)}, or take the other deployment down"
+            other = next((one for one in existing.others if one.name == first.deployment), None)
+            if other is not None and existing.record is None:
+                fix = advise_on_rename(spec, other, fix) or fix
             raise ConflictError(
                 f"endpoint {claim.owner} cannot be served",
                 where=f"services.{claim.service}.endpoints",
                 why=f"{why} by {first.owner}",
-                fix=f"{conflict_fix(first, claim)}, or take the other deployment down",
+                fix=fix,
             )
 
 

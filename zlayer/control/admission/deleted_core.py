@@ -62,7 +62,9 @@ def _reduce_service(service: Service) -> Service:
     """Remove commands, texts of variables and files, and all else that is no grant: it may contain passwords."""
     names = find_outside_names(Deployment(name="", services={service.name: service}))
     env = {name.name: f"$E:{name.name}" for name, _ in names if name.kind == "variable"}
-    return msgspec.structs.replace(_reduce(service), env=env, endpoints=tuple(map(_reduce, service.endpoints)))
+    endpoints = tuple(map(_reduce, service.endpoints))
+    # The names of its stored variables stay, so that the service gets them again with any image
+    return msgspec.structs.replace(_reduce(service), env=env, endpoints=endpoints, variables=service.stored_variables)
 
 
 def _reduce(record: S) -> S:

@@ -71,18 +71,22 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
 # By record, the fields that concern only their deployment. This includes fields that files cannot set, and:
 # - `extra_hosts`, init steps and health checks: they use the container's network, which the firewall limits;
 # - `Volume.image`: a deploy accepts only those of its own deployment;
+# - `Replacement`: admission makes it, of the secrets that the entry names and the deployment's stored variables;
 # - `BackupPolicy.to`: each deployment has its own repository at a target;
 # - `Overlay.isolated` and `Network.join`: a deploy accepts only their defaults.
 INSIDE: Mapping[str, str] = MappingProxyType(
     {
-        "Deployment": "version name services generated variables",
+        "Deployment": "version name services generated variables reaches overridden",
         "Service": "name rtype image command user resources files network endpoints scale depends health init errors "
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
         "keep_files disposable "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords data_place restart like_docker no_new_privileges groups stdin granted "
-        "borrowed restarts secrets variables static",
+        "borrowed restarts secrets variables replaced static",
         "Static": "folder include path fallback immutable former",
+        "Replacement": "parts stored rotated",
+        "Part": "text secret span is_unknown name sign is_set value word",
+        "Reach": "inserted_in added secrets",
         "FormerSite": "image digest path",
         "DataPlace": "engine folder by",
         "ImageSpec": "build pull_policy digest architectures",

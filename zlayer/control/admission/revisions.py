@@ -30,6 +30,7 @@ from zlayer.control.admission.senders import (
     choose_origins,
     find_revision,
     note_unchanged,
+    read_context,
     write_staged,
 )
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
@@ -44,7 +45,7 @@ from zlayer.control.secrets.secrets_core import (
     with_version,
     with_versions,
 )
-from zlayer.control.secrets.variables_core import restore_variables, with_variables
+from zlayer.control.secrets.variables_core import restore_variables, with_rotation, with_variables
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, TooLargeError
 from zlayer.model.deployment import Deployment
 from zlayer.model.diagnosis.conditions import Reason
@@ -138,7 +139,7 @@ def propose_revision(
     staged = submission.secrets if submission is not None else ()
     sent = write_staged(stored, staged) if generate != "plan" else ()
     known |= {secret.after.name: secret.after for secret in staged}
-    spec = with_versions(with_variables(spec, known.values(), find_production(stored, spec)), known)
+    spec = with_versions(with_variables(spec, known, read_context(stored, spec, known, submission)), known)
     planned = plan_admission(spec, existing, stored.now, stored.config)
     if edits and before is not None:  # an operator's `scale` and `stop` stay
         old = {name: (service.rtype, service.scale) for name, service in before.spec.services.items()}
@@ -166,10 +167,10 @@ def propose_revision(
     )
 
 
-def find_production(stored: StoredState, spec: Deployment) -> Deployment | None:
-    """Return the deployed spec of the app of which `spec` is an environment."""
-    record = stored.find(stored.tables.deployments, spec.base.lower()).value if spec.base else None
-    return record.spec if record is not None else None
+def continue_revision(planned: AdmissionPlan, before: DeploymentRecord) -> AdmissionPlan:
+    """Return the plan of a revision that changes only variables or secrets: an operator's `scale` and pause stay."""
+    record = planned.record and msgspec.structs.replace(planned.record, continues=before.continues or before.revision)
+    return msgspec.structs.replace(planned, record=record, scales={})
 
 
 def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) -> None:
@@ -325,8 +326,10 @@ def renew_secret(stored: StoredState, deployment: str, name: str, version: int) 
     record = existing.record
     if record is None or record.deleting or not uses_older_version(record.spec, name, version):
         return Change(answer=False)
-    spec = with_version(record.spec, name, version)
-    planned = msgspec.structs.replace(plan_admission(spec, existing, stored.now, stored.config), scales={})
+    secrets = {key[0]: secret.value for key, secret in stored.cache.snapshot(stored.tables.secrets).items()}
+    spec = with_rotation(record.spec, name, secrets, read_context(stored, record.spec, secrets))
+    spec = with_version(spec, name, version)
+    planned = continue_revision(plan_admission(spec, existing, stored.now, stored.config), record)
     text = f"secret {name} has changed"
     trace = _trace_of(stored, planned.record or record)
     return _revision_change(stored, spec, planned, True, text, by=AUTOMATIC, why=text, trace=trace)

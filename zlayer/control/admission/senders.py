@@ -1,17 +1,22 @@
 """What a deploy brings beside its file: values of secrets, its origins, and when it began. Pure."""
 
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from zlayer.control.changes import StoredState
+from zlayer.control.secrets.insertions_core import recall_insertions
 from zlayer.control.secrets.secrets import StagedSecret
+from zlayer.control.secrets.variables_core import Context
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
 from zlayer.model.origins import Origins, Sender
 from zlayer.model.records import DeletedRecord, DeploymentRecord, RevisionRecord
-from zlayer.store import Compare, Found, Operation, revision_key
+from zlayer.model.security.insertions import Insertions
+from zlayer.model.security.secrets import SecretRecord
+from zlayer.store import CLUSTER, Compare, Found, Operation, revision_key
 
 _OTHER_FIELDS_BYTES = 8192  # of a revision's record
 _MAX_CONSENTS = 128
@@ -28,6 +33,8 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     file: str = ""  # see `Sender`
     consents: Sequence[str] = ()  # for `RevisionRecord.consents`
     answered: Mapping[str, int] | None = None  # statuses of sites before the deploy; None: no site is judged
+    overridden: tuple[str, ...] | None = None  # see `Deployment`; None: this is no deploy of a file
+    reclaimed: Collection[str] = ()  # the variables that `zlayer env set` gives a value, which is then the newest
 
 
 class StaleSecretError(ConflictError):
@@ -81,7 +88,38 @@ def choose_origins(
     mounts = {(volume.source, volume.image) for service in spec.services.values() for volume in service.volumes}
     paths = {source: path for source, path in (*former.items(), *asked.paths.items()) if (source, path.image) in mounts}
     origins = msgspec.structs.replace(asked, paths=paths, consents=())
+    if origins.insertions is not None and not _fits(stored, (spec, origins)):
+        origins = msgspec.structs.replace(origins, insertions=None)
     return origins if _fits(stored, (spec, origins)) else None
+
+
+def read_context(
+    stored: StoredState, spec: Deployment, secrets: Mapping[str, SecretRecord], submission: Submission | None = None
+) -> Context:
+    """Return what decides how the services of `spec` get the stored variables."""
+    tables, submission = stored.tables, submission or Submission()
+    record = stored.find(tables.deployments, spec.key).value
+    production = stored.find(tables.deployments, spec.base.lower()).value if spec.base else None
+    last = record or stored.find(tables.deleted, spec.key).value
+    before = last.spec if last is not None else None
+    origins, overridden = submission.origins, submission.overridden
+    if record is not None and (overridden is None or submission.edits):
+        current = find_revision(stored, spec.key, record.revision).value
+        origins = current.origins if current is not None else None
+        overridden = tuple(name for name in record.spec.overridden if name not in submission.reclaimed)
+    insertions = (origins.insertions if origins is not None else None) or recall_insertions(before, secrets)
+    return Context(
+        production=production.spec if production is not None else None,
+        before=before,
+        insertions=insertions if can_insert(stored) else Insertions(),
+        overridden=overridden or (),
+    )
+
+
+def can_insert(stored: StoredState) -> bool:
+    """Return whether all nodes insert stored values into other variables."""
+    edition = stored.find(stored.tables.edition, CLUSTER).value or FIRST_EDITION
+    return edition.edition >= INTRODUCED_IN["Service.replaced"]
 
 
 def add_consents(before: RevisionRecord | None, consents: Sequence[str]) -> tuple[str, ...]:

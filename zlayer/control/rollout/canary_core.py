@@ -52,6 +52,8 @@ def apply_canary(state: ServiceState, step: RolloutStep, now: float, *, wants_ca
     actions: Sequence[Action] = step.actions
     if record.canary is not None and record.canary.is_running:
         new_allowed, old_allowed = record.canary.replicas - len(replicas.new), len(replicas.old) - state.wanted
+        if record.paused_at is not None:  # also the canary of a changed variable has the paused version
+            new_allowed = min(new_allowed, state.wanted - len(replicas.old) - len(replicas.new))
         successors = frozenset(view.allocation.replica for view in replicas.new if record.canary.is_in_place)
         actions = _limit_actions(actions, new_allowed, old_allowed, replicas, successors)
     elif record.paused_at is not None and record.state == "rolling":

@@ -72,6 +72,8 @@ def services_without_image(
     for name, service in sorted(record.spec.services.items()):
         rollout, scale = rollouts.get(name), scales.get(name)
         is_finished = rollout is not None and rollout.revision == record.revision and rollout.state != "rolling"
+        if rollout is not None and record.continues and rollout.is_paused_since(record.continues):
+            continue  # it gets no replica with the changed variables, and so never reports that image
         if is_finished or scale is None or scale.wanted == 0 or service.rtype != "service":
             continue
         if not _has_image(service, views.get(name, ())):

@@ -23,12 +23,14 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
     if record is None or record.revision != state.revision:
         failed = record is not None and record.revision == state.rolled_back_from
         message = record.message if record is not None and failed else ""
+        stays_paused = record is not None and state.continues > 0 and record.is_paused_since(state.continues)
         record = RolloutRecord(
             revision=state.revision,
             state="rolling",
             started_at=now,
             progress_at=now,
             message=message,
+            paused_at=record.paused_at if record is not None and stays_paused else None,
             data_revision=record.data_revision if record is not None else 0,
         )
     # Finished rollouts of earlier releases have no `data_revision`, and get it with their next revision

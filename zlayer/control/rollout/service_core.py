@@ -30,6 +30,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     service: str
     revision: int  # of the deployment
     rolled_back_from: int | None = None
+    continues: int = 0  # see `DeploymentRecord`
     keeps_newer_image: bool = False  # the roll-back has left the service with the image that wrote its data
     spec: Service | None  # None: no longer declared, or the deployment is being deleted
     workload: str = ""  # fingerprint of `spec`

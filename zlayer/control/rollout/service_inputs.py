@@ -34,6 +34,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         service=name,
         revision=record.revision,
         rolled_back_from=record.rolled_back_from,
+        continues=record.continues,
         keeps_newer_image=name in list_newer_services(record, snapshot.specs.get(record.restores or 0)),
         spec=spec,
         workload=fingerprint(spec) if spec is not None else "",

@@ -1,45 +1,23 @@
-"""Decides which secret `zlayer env set` or `rm` changes for a name, or why it refuses. Pure; sees no values.
+"""Decides which secret `zlayer env set` or `rm` changes for a name, or why it refuses. Pure.
 
-A variable has one source: a name that the file gives never becomes a stored variable, too.
+A variable has one source: a name that the file gives never becomes a stored variable, too. For the names that a compose
+project inserts, see inserted_changes_core.py.
 """
 
-import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
+from zlayer.control.secrets.inserted_changes_core import choose_inserted, choose_unrecorded
+from zlayer.control.secrets.insertions_core import is_database_setting, is_in_reserve
+from zlayer.control.secrets.variable_state_core import SecretChoice, VariableState
 from zlayer.control.secrets.variables_core import list_default_services
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
-from zlayer.model.deployment import Deployment, Service, env_source
+from zlayer.model.deployment import Service, env_source
 from zlayer.model.previews import PREVIEW
-from zlayer.model.security.secrets import EVERYONE, SecretRecord, StoredVariable
+from zlayer.model.security.insertions import list_names
+from zlayer.model.security.secrets import EVERYONE, StoredVariable
 from zlayer.model.security.variables import VariableOwner
-from zlayer.model.storage.written_data import find_database
-
-# zlayer reads these from the file, to find a database's data and to log in to it
-_DATABASE_SETTING = re.compile(r"PG\w+|(POSTGRES|MYSQL|MARIADB|MONGO|REDIS|VALKEY)\w+")
-
-
-class VariableState(msgspec.Struct, frozen=True, kw_only=True):
-    """The records that a change of variables depends on."""
-
-    owner: VariableOwner
-    specs: Sequence[Deployment]  # the owner's deployments: none, one, or its previews
-    production: Deployment | None
-    secrets: Mapping[str, SecretRecord]
-
-    @property
-    def services(self) -> list[Service]:
-        """The services of all `specs`."""
-        return [service for spec in self.specs for service in spec.services.values()]
-
-
-class SecretChoice(msgspec.Struct, frozen=True, kw_only=True):
-    """The secret that gets a variable's value."""
-
-    secret: str
-    variable: StoredVariable | None = None  # None: the file names the secret
-    warning: str = ""
 
 
 def check_services(state: VariableState, services: Sequence[str]) -> None:
@@ -53,46 +31,65 @@ def check_services(state: VariableState, services: Sequence[str]) -> None:
         )
 
 
-def choose_secret(state: VariableState, name: str, services: Sequence[str]) -> SecretChoice:
+def choose_secret(state: VariableState, name: str, value: str, services: Sequence[str]) -> SecretChoice:
     """Return where the value of a variable is stored. `services`: those that the user has named.
 
     Raises ConflictError if the file gives the variable, and InvalidError if no service would get it.
     """
-    owner, secret = state.owner, state.secrets.get(state.owner.name_secret(name))
-    is_own = secret is not None and owner.owns(secret.variable)
-    former = secret.variable if secret is not None and is_own and secret.variable and secret.variable.is_set else None
+    if (inserted := choose_inserted(state, name, value, services)) is not None:
+        if inserted.variable is not None or inserted.reserve is not None:
+            _check_secret_is_free(state, name)
+        return inserted
+    owner, former = state.owner, state.find_stored(name)
     wanted = tuple(sorted(set(services))) or (former.services if former is not None else ())
     if not state.specs and former is None:
         _check_without_deployment(state, name)
-    receivers = wanted or _list_defaults(state)
+    reach = former.reach if former is not None and not services else None
+    receivers = wanted or (*_list_defaults(state), *(reach.added if reach is not None else ()))
     concerned = (one for one in state.services if one.name in receivers or not (wanted or former))
     if givers := [service for service in concerned if name in service.env]:
         return _choose_file_secret(state, name, givers)
-    if secret is not None and not is_own and (secret.variable is not None or secret.may_use != (owner.grantee,)):
-        why = "the variable's value would be stored under this name"
-        raise ConflictError(f"the secret {secret.name} exists already", why=why, fix=f"zlayer secret rm {secret.name}")
+    if former is None and (unrecorded := choose_unrecorded(state, name)) is not None:
+        return unrecorded
+    _check_secret_is_free(state, name)
     _check_receivers(state, name, receivers)
-    dropped = sorted({one.name for one in state.services if name in one.variables and one.name not in receivers})
+    dropped = sorted({one.name for one in state.services if name in one.stored_variables and one.name not in receivers})
     return SecretChoice(
         secret=owner.name_secret(name),
-        variable=StoredVariable(base=owner.base, environment=owner.environment, name=name, services=wanted),
+        variable=StoredVariable(
+            base=owner.base, environment=owner.environment, name=name, services=wanted, reach=reach
+        ),
         warning=f"{name} is removed from {', '.join(dropped)}: a stored variable has one value" if dropped else "",
     )
 
 
+def _check_secret_is_free(state: VariableState, name: str) -> None:
+    owner, secret = state.owner, state.secrets.get(state.owner.name_secret(name))
+    if secret is None or owner.owns(secret.variable):
+        return
+    if secret.variable is not None or secret.may_use != (owner.grantee,):
+        why = "the variable's value would be stored under this name"
+        raise ConflictError(f"the secret {secret.name} exists already", why=why, fix=f"zlayer secret rm {secret.name}")
+
+
 def choose_removal(state: VariableState, name: str) -> SecretChoice:
     """Return the stored variable as removed. Its value stays for rollbacks. Raises NotFoundError, ConflictError."""
-    secret = state.secrets.get(state.owner.name_secret(name))
+    stored = state.find_stored(name)
     givers = [service for service in state.services if name in service.env]
-    if secret is not None and secret.variable and state.owner.owns(secret.variable) and secret.variable.is_set:
-        return SecretChoice(
-            secret=secret.name,
-            variable=msgspec.structs.replace(secret.variable, is_set=False),
-            warning=f"the file still gives {name} to {_name_all(givers)}" if givers else "",
-        )
+    if stored is not None and not is_in_reserve(stored, state.uses):
+        warning = f"the file still gives {name} to {_name_all(givers)}" if givers else ""
+        if uses := state.uses.get(name):
+            warning = f"{name} has the value of the last deploy again in {', '.join(use.words for use in uses)}"
+        variable = msgspec.structs.replace(stored, is_set=False)
+        return SecretChoice(secret=state.owner.name_secret(name), variable=variable, warning=warning)
     if givers:
         fix = _describe_removal(state.owner, name, givers)
         raise ConflictError(f"{name} is in the file of {state.owner.grantee}", fix=fix)
+    if uses := state.uses.get(name):
+        raise ConflictError(
+            f"the compose project inserts {name} in {uses[0].words}",
+            fix=f"to change its value: zlayer env set {state.owner.words} {name}; to remove it, edit the compose file",
+        )
     raise NotFoundError(f"{state.owner.grantee} has no variable {name}", fix=f"zlayer env ls {state.owner.words}")
 
 
@@ -126,7 +123,7 @@ def check_environment(state: VariableState, *, is_declared: bool) -> None:
 
 
 def _list_defaults(state: VariableState) -> tuple[str, ...]:
-    return tuple(sorted({name for spec in state.specs for name in list_default_services(spec, state.production)}))
+    return tuple(sorted({name for spec in state.specs for name in list_default_services(spec, state.production, spec)}))
 
 
 def _check_receivers(state: VariableState, name: str, receivers: Sequence[str]) -> None:
@@ -136,8 +133,7 @@ def _check_receivers(state: VariableState, name: str, receivers: Sequence[str]) 
             why="by default, only services get it that run an image which `zlayer ship` has built",
             fix=f"add --service with one of {_name_all(state.services)}",
         )
-    databases = [one for one in state.services if one.name in receivers and find_database(one) is not None]
-    if databases and _DATABASE_SETTING.fullmatch(name):
+    if databases := [one for one in state.services if one.name in receivers and is_database_setting(one, name)]:
         raise InvalidError(
             f"{name} of the database {databases[0].name} must be in the file",
             why="backups and upgrades read it there",
@@ -151,13 +147,23 @@ def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Servic
     kind, text = min(sources)
     removal = _describe_removal(state.owner, name, givers)
     secret = state.secrets.get(text) if (kind, len(sources)) == ("secret", 1) else None
+    inserted = _list_inserted(state, name, givers)
+    if inserted and (secret is None or any(name in service.replaced for service in givers)):
+        raise ConflictError(
+            f"the file gives {name} to {_name_all(givers)}",
+            why=f"the compose project makes it of {', '.join(inserted)}",
+            fix=f"zlayer env set {state.owner.words} {inserted[0] if len(inserted) == 1 else 'NAME'}; or {removal}",
+        )
     if secret is None:
         others = sorted(set(_list_defaults(state)) - {service.name for service in givers})
         narrower = f"; to give it only to other services: --service {others[0]}" if others else ""
+        is_unrecorded = any(one.compose_file and one.insertions is None for one in state.origins.values())
+        ship = f"if the compose file has ${{{name}}} there, type zlayer ship once, and repeat this command. Otherwise "
         raise ConflictError(
             f"the file gives {name} to {_name_all(givers)}",
             why="a variable has one source",
-            fix=f"change its value there; or {removal}, and then repeat this command{narrower}",
+            fix=f"{ship if is_unrecorded else ''}change its value there; or {removal}, and then repeat this command"
+            f"{narrower}",
         )
     if secret.may_use != (state.owner.grantee,):
         users = ", ".join("all deployments" if user == EVERYONE else user for user in secret.may_use)
@@ -170,6 +176,12 @@ def _choose_file_secret(state: VariableState, name: str, givers: Sequence[Servic
     further = [one for one in state.services if secret.name in one.secret_places and one not in givers]
     warning = f"{name} is the secret {secret.name}, which changes for {_name_all(further)}, too" if further else ""
     return SecretChoice(secret=secret.name, warning=warning)
+
+
+def _list_inserted(state: VariableState, key: str, givers: Sequence[Service]) -> list[str]:
+    """Return the names that a compose project inserts into a variable of these services."""
+    uses = (use for found in state.uses.values() for use in found if use.key == key and use.service in givers)
+    return list(dict.fromkeys(name for use in uses for name in list_names(use.parts)))
 
 
 def _describe_removal(owner: VariableOwner, name: str, givers: Sequence[Service]) -> str:

@@ -105,6 +105,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         is_settled=is_settled(record, services),
         rolled_back_from=record.rolled_back_from,
         restores=record.restores,
+        continues=record.continues,
         rolled_back_because=record.rolled_back_because,
         newer_services=observed.newer_services,
         message=message,

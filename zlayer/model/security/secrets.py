@@ -7,6 +7,7 @@ request are secret.
 import msgspec
 
 from zlayer.errors import ConflictError
+from zlayer.model.security.insertions import Reach
 from zlayer.model.security.sealed import Sealed
 
 EVERYONE = "*"  # in `may_use`: all deployments
@@ -25,6 +26,14 @@ def describe_preview_readers(secret: str) -> str:
     return f"everyone who may push a branch or has a key for previews can read {secret}"
 
 
+def without_line_end(text: str) -> str:
+    """Return a typed or pasted value of one line without the line breaks and blank lines at its end, which are no part
+    of a key. A value with several lines, such as a key in PEM, stays as it is."""
+    end = len(text.rstrip())
+    line = text[:end] + text[end:].partition("\n")[0].rstrip("\r")
+    return text if "\n" in line else line
+
+
 class StoredVariable(msgspec.Struct, frozen=True, kw_only=True):
     """The variable of `zlayer env set` whose value a secret is."""
 
@@ -33,6 +42,8 @@ class StoredVariable(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     services: tuple[str, ...] = ()  # empty: those whose images `ship` has built
     is_set: bool = True  # False: it was removed, and the value stays for rollbacks
+    reach: Reach | None = None  # None: no compose file inserted the name when it was set
+    former: tuple[str, ...] = ()  # hashes of the senders' values that it has replaced, which no deploy brings back
 
 
 class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -59,6 +59,7 @@ class VariablesRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown
     environment: str = ""  # `preview`: all previews
     is_declared: bool = False  # the sender's file has that environment, so it need not be deployed yet
     values: dict[str, str] = {}
+    is_typed: bool = False  # `values` come from a form: a value of one line loses the line break at its end
     dotenv: str = ""  # the text of a `.env` file. Its values for a laptop are skipped, such as DEBUG
     remove: tuple[str, ...] = ()
     services: tuple[str, ...] = ()  # only these get the values. Empty: as before, else those with built images
@@ -73,6 +74,7 @@ class VariablesRevision(msgspec.Struct, frozen=True, kw_only=True):
     deployment: str
     revision: int
     services: tuple[str, ...]  # whose variables differ, with jobs and crons
+    paused: tuple[str, ...] = ()  # the services whose rollout is paused, and stays so
 
 
 class VariablesResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,6 +83,7 @@ class VariablesResult(msgspec.Struct, frozen=True, kw_only=True):
     changed: tuple[str, ...]  # names; the others had these values, or were skipped
     revisions: tuple[VariablesRevision, ...] = ()  # none if no running service gets the variables
     warnings: tuple[str, ...] = ()
+    versions: dict[str, int] = {}  # of the secrets with the new values, by name
 
 
 class VariableView(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,3 +94,4 @@ class VariableView(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[str, ...]  # empty: no running service gets this stored variable
     value: str = ""  # as the file has it, without passwords; never a stored one
     secret: str = ""  # the secret with its value
+    inserted: tuple[str, ...] = ()  # the stored variables whose values are inside this one

@@ -469,3 +469,13 @@ def test_the_error_of_a_build_is_shown_although_docker_quotes_a_long_step(capsys
     step = "".join(f"  {number} | >>>     A{number}=1 \\\n" for number in range(30, 70))
     print_last_lines("docker", f"8.1 ValueError: Unknown level\n------\n{step}ERROR: failed to solve\n".encode())
     assert "Unknown level" in capsys.readouterr().err
+
+
+def test_a_new_key_of_one_app_is_only_for_the_services_of_its_build(shop: Path) -> None:
+    pages = {"package.json": package("next=15", "react=19", scripts={"build": "next build", "start": "next start"})}
+    first = read(
+        shop, under("frontend", pages | {"app/page.js": "fetch('/api/trucks')"}) | under("backend", EXPRESS_API)
+    )
+    written = {str(path.relative_to(shop)): text for path, text in first.files.items()}
+    later = read(shop, written | {"backend/.env": "PAYMENT_KEY=of-the-api\n"})
+    assert "zlayer env set shop PAYMENT_KEY --service api\n" in everything(later) + "\n"

@@ -22,7 +22,8 @@ export function show(parent, children) {
   for (const tree of newTrees) {
     const found = tree.key === undefined ? at : keyed.get(tree.key);
     const node = found && fits(found, tree) ? found : make(tree, parent);
-    if (node === at) at = at.nextSibling;
+    if (node !== at && node === found && node.contains(document.activeElement)) at = moveBehind(node, at);
+    else if (node === at) at = at.nextSibling;
     else parent.insertBefore(node, at);
     update(node, tree);
   }
@@ -31,6 +32,14 @@ export function show(parent, children) {
     at.remove();
     at = next;
   }
+}
+
+// A moved element loses the focus. So its earlier siblings from `first` on move behind it instead.
+function moveBehind(node, first) {
+  const siblings = [];
+  for (let at = first; at !== node; at = at.nextSibling) siblings.push(at);
+  node.after(...siblings);
+  return first;
 }
 
 function fits(node, tree) {

@@ -60,6 +60,8 @@ function list(live, found, change) {
 
 // The result does not say "ready": the page shows the state of the new revision, and a rollback.
 function describe({ changed, revisions }) {
+  const paused = revisions.flatMap((one) => one.services.filter((name) => one.paused.includes(name)));
+  if (paused.length) return `Stored. The rollout of ${paused.join(", ")} stays paused, so replicas keep the old value until you resume it`;
   if (revisions.length) return revisions.map((one) => `${one.deployment} rolls out revision ${one.revision}`).join("; ");
   return changed.length ? "Changed for the next deploy" : "Nothing has changed";
 }
@@ -85,7 +87,7 @@ function forms(deployment, services, change) {
       h(
         "select",
         { id, name: "service" },
-        h("option", { value: "" }, "the app's own services"),
+        h("option", { value: "" }, "as before, or the app's own services"),
         services.map(({ name }) => h("option", { key: name, value: name }, `only ${name}`)),
       ),
       h("button", { type: "submit", class: "primary" }, "Save and restart"),
@@ -94,7 +96,7 @@ function forms(deployment, services, change) {
     deployment.branch && h("p", { class: "quiet" }, `A change applies to all previews of ${deployment.base}.`),
     h(
       "form",
-      { key: "one", onsubmit: save(({ variable, content }) => ({ values: { [variable.value.trim()]: content.value } })) },
+      { key: "one", onsubmit: save(({ variable, content }) => ({ values: { [variable.value.trim()]: content.value }, is_typed: true })) },
       h("label", { for: "variable-name" }, "Name"),
       h("input", { id: "variable-name", name: "variable", ...text }),
       h("label", { for: "variable-value" }, "Value"),
@@ -108,7 +110,7 @@ function forms(deployment, services, change) {
       h(
         "form",
         { onsubmit: save(({ dotenv }) => ({ dotenv: dotenv.value })) },
-        h("label", { for: "dotenv" }, "Values for a laptop are skipped, such as DEBUG and addresses on localhost."),
+        h("label", { for: "dotenv" }, "Values for a laptop are skipped, such as DEBUG=1 and addresses on localhost."),
         h("textarea", { id: "dotenv", name: "dotenv", rows: 6, placeholder: "NAME=VALUE", ...text }),
         controls("dotenv-service"),
       ),

@@ -68,7 +68,7 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     except (SpecError, InvalidError) as exc:  # the deploy does not depend on that file
         local, env_files = {}, ""
         remarks.insert(0, f"warning: new variables were not searched: {exc}")
-    needs = NewNeeds(reading, source, root.open(main.folder), local, env_files)
+    needs = NewNeeds(reading, source, root.open(main.folder), local, env_files, main.args)
     if reading.client is None:
         return replace(source, remarks=(*remarks, *needs.describe(markers, None)), files=files, is_guessed=True)
     deployed = read_deployed(reading.client, spec.base or spec.name, reading.environment, reading.branch)

@@ -1,9 +1,9 @@
 """Notices what an app newly needs at a later ship: a database for a new driver, and new variables of `.env`."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from zlayer.cli.secrets.env import list_stored_variables, send_variables
+from zlayer.cli.secrets.stored_variables import list_stored_variables, send_variables
 from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
@@ -17,6 +17,7 @@ from zlayer.convert.apps.storage import ENGINES
 from zlayer.convert.apps.values import Values
 from zlayer.convert.apps.variables import NEVER_COPIED, PUBLIC, is_remote_database
 from zlayer.errors import InvalidError
+from zlayer.model.deployment import Deployment
 from zlayer.model.editions import INTRODUCED_IN
 from zlayer.model.security.variables import VariableOwner, VariablesRequest
 from zlayer.model.storage.written_data import find_database
@@ -26,17 +27,25 @@ _MANIFESTS = r"^(package\.json|requirements[\w.-]*\.txt|pyproject\.toml|Pipfile|
 
 
 class NewNeeds:
-    """Compares the project with its deployment file. `local`: the values of `env_files`.
+    """Compares the project with its deployment file. `local`: the values of `env_files`. `build_services`: those of the
+    build to which these files belong.
 
     A name in a comment of that file counts as known, unless `.env` had no value for it then.
     """
 
     def __init__(
-        self, reading: Reading, source: Source, folder: AppFolder, local: Mapping[str, str], env_files: str
+        self,
+        reading: Reading,
+        source: Source,
+        folder: AppFolder,
+        local: Mapping[str, str],
+        env_files: str,
+        build_services: Collection[str],
     ) -> None:
         self._reading, self._folder, self._local, self._env_files = reading, folder, local, env_files
         self._spec = source.parse()
         self._owner = VariableOwner.of(self._spec)
+        self._services = _list_app_services(self._spec, build_services)
         self._known = set(re.findall(r"\w+", re.sub(rf"(?m)^ *#.*{NO_VALUE}$", "", source.text)))
 
     def describe(self, markers: Sequence[str], deployed: Deployed | None) -> list[str]:
@@ -49,7 +58,7 @@ class NewNeeds:
             self._known |= self._read_stored()
         lines = list(self._describe_databases(markers)) if any(map(self._may_lack, missing)) else []
         if deployed is not None and self._can_store(deployed):
-            lines += self._offer_to_store()
+            lines += self._offer_to_store(deployed)
         return [*lines, *self._describe_variables()]
 
     def _read_stored(self) -> set[str]:
@@ -115,13 +124,18 @@ class NewNeeds:
         has_server = any(one.image.build and one.static is None for one in self._spec.services.values())
         return dialog.can_ask and not dialog.is_plan and is_able and has_server
 
-    def _offer_to_store(self) -> Iterator[str]:
+    def _offer_to_store(self, deployed: Deployed) -> Iterator[str]:
         names = [name for name in self._list_new() if not PUBLIC.fullmatch(name)]
         values = {name: self._local[name] for name in names if not why_not_copied(name, self._local[name])}
+        running = tuple(name for name in self._services if name in deployed.services)
+        if self._services and not running:  # the server refuses a service that it does not have yet
+            return
         client, listed = self._reading.client, ", ".join(values)
         if client and values and self._reading.dialog.agrees(f"Store {listed} from {self._env_files} on the server?"):
             send_variables(
-                client, self._owner.base, VariablesRequest(environment=self._owner.environment, values=values)
+                client,
+                self._owner.base,
+                VariablesRequest(environment=self._owner.environment, values=values, services=running),
             )
             self._known |= values.keys()
             yield f"stored    variables {listed}"
@@ -134,4 +148,13 @@ class NewNeeds:
                 yield f"            in {FILE}, below image.build.args:  {name}: {quote_text(self._local[name])}"
                 yield f"            in {DOCKERFILE}, before the build's RUN:  ARG {name}"
             else:
-                yield f"            zlayer env set {self._owner.words} {name}"
+                services = "".join(f" --service {service}" for service in self._services)
+                yield f"            zlayer env set {self._owner.words} {name}{services}"
+
+
+def _list_app_services(spec: Deployment, build_services: Collection[str]) -> tuple[str, ...]:
+    """Return the services that run one app's image; none if no other app has a server, so that all get a variable."""
+    servers = {name: one.image.build for name, one in spec.services.items() if one.image.build and one.static is None}
+    own = {(build.context, build.file) for name, build in servers.items() if name in build_services}
+    names = tuple(name for name, build in servers.items() if (build.context, build.file) in own)
+    return names if len(names) < len(servers) else ()

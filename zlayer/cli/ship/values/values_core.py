@@ -9,8 +9,10 @@ import msgspec
 from zlayer.cli.ship.senders_core import Action, Entry, decide
 from zlayer.convert.password_secrets import COMMAND_VARIABLE, list_secrets
 from zlayer.convert.value_origins import ValueOrigins
+from zlayer.convert.value_parts import describe_unknown
 from zlayer.convert.value_sources import SHELL, Absent
 from zlayer.model.origins import Origins
+from zlayer.model.security.insertions import Insertions, list_names, list_sliced
 from zlayer.model.storage.database_ports import database_port
 
 _DATABASE = r"(?:postgres|pg|mysql|maria|mongo|redis|valkey|mssql|sqlserver|clickhouse)"
@@ -75,6 +77,21 @@ def list_givers(
         first, *later = dict.fromkeys((*givers.get(key, ()), own))
         givers[key] = (first, *later[1 - _MAX_GIVERS :])
     return givers
+
+
+def without_new_slices(insertions: Insertions, before: Insertions | None, unsent: Collection[str]) -> Insertions:
+    """Return the record without its slices of secrets that keep the server's value, which may be another text. An
+    unchanged entry keeps its former record."""
+    entries = {service: dict(found) for service, found in insertions.entries.items()}
+    for service, found in entries.items():
+        for key, entry in found.items():
+            if list_sliced(entry.parts).isdisjoint(unsent):
+                continue
+            former = (before or Insertions()).entries.get(service, {}).get(key)
+            is_same = former is not None and former.text_hash == entry.text_hash
+            parts = former.parts if former is not None and is_same else describe_unknown(list_names(entry.parts))
+            found[key] = msgspec.structs.replace(entry, parts=parts)
+    return msgspec.structs.replace(insertions, entries=entries)
 
 
 def _find_template(origins: Origins, source: str, variable: str) -> str:

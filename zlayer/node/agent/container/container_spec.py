@@ -23,6 +23,7 @@ from zlayer.node.agent.container.host_access import (
     check_rehearsal,
     first_user_id,
 )
+from zlayer.node.agent.container.zone_file import list_zone_files
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import image_volume_mounts
 from zlayer.node.images import StoredImage, look_up
@@ -70,6 +71,10 @@ def build_container_spec(
     """
     allocation, service, where = assignment.allocation, assignment.service, describe_replica(assignment, services)
     config = (without_program(image) if serves_files(assignment) else image).config
+    node_env = services.workload_env()
+    env = resolve_env(
+        service.container_env, node_env, secrets, where=where, filled=service.filled, replaced=service.replaced
+    )
     process = build_process_spec(
         ImageProcess(
             entrypoint=config.entrypoint,
@@ -86,7 +91,7 @@ def build_container_spec(
             user=service.user,
             stop_signal=service.stop.signal,
         ),
-        resolve_env(service.container_env, services.workload_env(), secrets, where=where, filled=service.filled),
+        env,
         where=where,
     )
     mounts = build_mounts(service, services.paths, allocation.deployment, allocation.replica)
@@ -112,7 +117,10 @@ def build_container_spec(
         host_network=service.network.host,
         files=files,
         **msgspec.structs.asdict(resource_limits(service)),
-        inline_files=_inline_files(service, secrets, ReferenceValues(services.workload_env(), secrets, where)),
+        inline_files=(
+            *_inline_files(service, secrets, ReferenceValues(node_env, secrets, where)),
+            *list_zone_files(service, env, image.layers),
+        ),
         mounts=(*image_mounts, *(_with_owner(mount, image) for mount in mounts)),
         shm_bytes=service.shm_size_bytes,
         rlimits={name: (limit.soft, limit.hard) for name, limit in service.ulimits.items()},

@@ -8,11 +8,13 @@ drops the CMD: write `args: []` for that.) Source: OCI image-spec config.md ("En
 
 import posixpath
 from collections.abc import Collection, Mapping
+from functools import partial
 from types import MappingProxyType
 
 import msgspec
 
 from zlayer.errors import ContainerStartError, EnvMissingError
+from zlayer.model.security.insertions import Replacement
 from zlayer.model.text_references import fill_in
 from zlayer.node.runtime.workload.workload_env import WorkloadEnv
 
@@ -95,12 +97,13 @@ def resolve_env(
     *,
     where: str = "",
     filled: Collection[str] = (),
+    replaced: Mapping[str, Replacement] = MappingProxyType({}),
 ) -> dict[str, str]:
     """Replace each value `$E:NAME` by the variable of the node's workload environment, and `$S:name` by the secret.
     `$$E:` and `$$S:` are escapes for a literal `$E:` and `$S:`.
 
-    `filled`: `env.NAME` of variables with references inside their texts. Raises EnvMissingError, which names the
-    variable and its reference.
+    `filled`: `env.NAME` of variables with references inside their texts. `replaced`: see `Service`. Raises
+    EnvMissingError, which names the variable and its reference.
     """
     sources = ReferenceValues(workload_env, secrets, where)
     resolved = {}
@@ -116,6 +119,8 @@ def resolve_env(
             resolved[name] = value[1:]
         else:
             resolved[name] = value
+    for name, replacement in replaced.items():
+        resolved[name] = replacement.build(partial(sources.secret, place=f"env {name}"))
     return resolved
 
 
