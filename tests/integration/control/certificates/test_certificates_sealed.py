@@ -158,13 +158,17 @@ def test_every_table_with_sealed_fields_is_resealed(tmp_path: Path) -> None:
     assert {table.prefix for table in node.certificates.sealer._sealed_tables()} == sealed
 
 
-def holds_sealed(node: object) -> bool:
+def holds_sealed(node: object, outer: tuple[type, ...] = ()) -> bool:
     """Return whether a record of this type can contain a `Sealed` at any depth."""
-    if getattr(node, "cls", None) is Sealed:
+    kind = getattr(node, "cls", None)
+    if kind is Sealed:
         return True
+    if kind in outer:  # a record that contains itself
+        return False
+    outer = outer if kind is None else (*outer, kind)
     parts = [getattr(node, name) for name in node.__struct_fields__] if isinstance(node, msgspec.Struct) else []
     below = [one for part in parts for one in (part if isinstance(part, tuple) else (part,))]
-    return any(holds_sealed(one) for one in below)
+    return any(holds_sealed(one, outer) for one in below)
 
 
 async def test_a_missing_key_file_is_reported_and_never_replaced_automatically(tmp_path: Path) -> None:
