@@ -66,14 +66,14 @@ from zlayer.model.security.secrets import SealedSecret, SecretRecord, SecretValu
 from zlayer.model.security.sign_in import GrantRecord, ProviderRecord, SessionRecord
 from zlayer.model.storage.backups import BackupKeyRecord, BackupRecord
 from zlayer.model.storage.continuous import ContinuousRecord
-from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, TargetRecord
+from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, StateDelay, TargetRecord
 from zlayer.model.storage.former_data import FormerRecord
 from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.major_upgrades import UpgradeRecord
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import ClaimRecord, VolumeRecord
+from zlayer.model.storage.volumes import ClaimRecord, FoundRecord, VolumeRecord
 from zlayer.model.storage.written_data import WrittenRecord
 from zlayer.model.trace import TraceCursor
 from zlayer.store.protocol import Put, Store
@@ -157,6 +157,7 @@ class Tables:
         self.data_repositories = Records(store, "data/repositories", RepositoryRecord)
         self.data_backups = Records(store, "data/backups", DataBackup)
         self.data_plans = Records(store, "data/plans", DataPlan)
+        self.state_delays = Records(store, "data/state-delays", StateDelay)
         self.data_continuous = Records(store, "data/continuous", ContinuousRecord, ignored=b'"policy":null,')
         self.data_restores = Records(store, "data/restores", RestoreRecord)
         self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
@@ -165,6 +166,7 @@ class Tables:
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
         self.volume_claims = Records(store, "data/claims", ClaimRecord)
+        self.volume_found = Records(store, "data/found", FoundRecord)
         self.volume_formers = Records(store, "data/formers", FormerRecord)
         self.image_uploads = Records(store, "images/uploads", UploadsRecord)
         self.image_updates = Records(store, "images/updates", UpdatesRecord)
@@ -234,6 +236,7 @@ class Tables:
             self.data_targets,
             self.data_backups,
             self.data_plans,
+            self.state_delays,
             self.data_continuous,
             self.data_restores,
             self.data_upgrades,
@@ -242,6 +245,7 @@ class Tables:
             self.standbys,
             self.volume_copies,
             self.volume_claims,
+            self.volume_found,
             self.volume_formers,
             self.notice_targets,
             self.notice_problems,

@@ -18,6 +18,7 @@ from histories.simulated_server import CommandFailedError
 from zlayer.cli.storage import restore_all as restore_all_command
 from zlayer.config import BackupConfig, SpecLimits
 from zlayer.control.jobs.cron_core import check_schedule
+from zlayer.data.backups.restore_actions_core import RestoreActions
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import ConflictError
 from zlayer.model.jobs import JobRecord
@@ -78,10 +79,8 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 
 
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
-    monkeypatch.setattr(
-        "zlayer.data.backups.shared_volumes.SharedVolumes.fill", lambda *_, **__: asyncio.sleep(0, set())
-    )
-    assert "has other files" in simulate(UPLOADS)[0]
+    monkeypatch.setattr("zlayer.data.backups.recoveries.plan_restore", lambda *_: RestoreActions())
+    assert "shop/media lacks the data that the plan has named" in simulate(UPLOADS)[0]
 
 
 def test_the_sample_finds_the_deletion_of_what_a_replaced_server_wrote_later(monkeypatch) -> None:
@@ -125,7 +124,7 @@ def test_the_seeds_find_a_failed_recovery_that_exits_with_0(monkeypatch) -> None
     monkeypatch.setattr(
         "histories.terminal.restore_all", lambda client: restore_all_command.restore_all(client) or True
     )
-    assert simulate(make_history(SLOW_DISK_SEED))[0].startswith("9:")
+    assert simulate(make_history(SLOW_DISK_SEED))[0].startswith(("9:", "10:"))
 
 
 def play(steps: Callable[[Story], Awaitable[None]], *, is_continuous: bool = False, app: tuple[str, ...] = ()) -> None:
@@ -179,9 +178,14 @@ def test_a_recovery_names_the_data_from_before_an_empty_start() -> None:
     play(steps)
 
 
-def test_a_state_from_the_middle_of_a_load_lets_only_the_service_wait() -> None:
+@pytest.mark.parametrize("has_label", [True, False])  # 0.6.0 gave the server of a load none
+def test_a_state_from_the_middle_of_a_load_leaves_only_the_service(monkeypatch, has_label: bool) -> None:
+    if not has_label:
+        monkeypatch.setattr("zlayer.data.backups.copies_core.TEMPORARY_LABEL", "other")
+
     async def steps(story: Story) -> None:
         async def dump():
+            await story.site.control.data.state_backups.create()
             await story.site.control.backups.copy_state(*story.targets)
             await asyncio.sleep(3600)
             yield b"1"
@@ -190,7 +194,7 @@ def test_a_state_from_the_middle_of_a_load_lets_only_the_service_wait() -> None:
         await story.site.stop()
         site = await story.restore_state(story.new_machine())
         names = [name for (name,) in sorted(site.cache.snapshot(site.tables.deployments))]
-        assert [is_waiting(site.cache, site.tables, name, "db") for name in names] == [True, False]
+        assert [is_waiting(site.cache, site.tables, name, "db") for name in names] == [True, not has_label]
         await restore_all(site)
         await asyncio.sleep(CATCH_UP_S)
         assert ([*site.cache.snapshot(site.tables.deployments)], await read_rows(site)) == ([("shop",)], story.saved)

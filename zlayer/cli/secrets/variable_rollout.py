@@ -16,6 +16,7 @@ from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentProgress
 from zlayer.model.security.secrets import SecretView
 from zlayer.model.security.variables import VariablesRequest, VariablesResult, VariablesRevision
+from zlayer.model.verdict_core import is_held_job
 
 PAUSE_S = 10.0  # until the server shows the pause in the new revision; usually some milliseconds
 MAX_OVERTAKES = 10
@@ -65,7 +66,7 @@ def _wait(client: ApiClient, change: VariableChange, revision: VariablesRevision
     name, number = revision.deployment, revision.revision
     for _ in range(MAX_OVERTAKES):
         try:
-            state = wait_for_revision(client, name, number, timeout_s=None, is_erased=True)
+            state = wait_for_revision(client, name, number, timeout_s=None, is_erased=True, is_deploy=True)
             wait_for_verdict(client, state, timeout_s=None)
         except DeployFailedError as exc:
             state = client.get(deployment_path(name, "/status"), DeploymentProgress)
@@ -83,7 +84,7 @@ def _explain_failure(
     """Raise the error for a failed revision. Return the state if a later one has failed, and the change has stayed."""
     name, failed = revision.deployment, state.deployment.rolled_back_from
     if failed is None:
-        if any(service.awaits_decision for service in state.services):
+        if any(service.awaits_decision or is_held_job(service) for service in state.services):
             raise exc
         fix = f"with a working value: {change.command}; or: zlayer rollout undo {name}; for more: zlayer why {name}"
         raise DeployFailedError(f"{exc.what}. The change of {change.names} stays stored", why=exc.why, fix=fix) from exc

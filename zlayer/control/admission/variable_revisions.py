@@ -17,7 +17,7 @@ from zlayer.model.origins import BUILT_SERVICES
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import AdmissionRecord, DeploymentRecord
 from zlayer.model.security.variables import VariableOwner, VariablesRevision
-from zlayer.model.storage.data import is_temporary
+from zlayer.model.storage.roles import treatment_of
 from zlayer.store import ADMISSION, CLUSTER, Compare
 
 
@@ -59,7 +59,7 @@ def read_variable_state(stored: StoredState, name: str, environment: str) -> Var
 
 def _is_own(spec: Deployment) -> bool:
     """Return whether a user has deployed it: zlayer also deploys standbys and restored copies."""
-    return not is_temporary(spec) and not any(one.copy_of or one.follows for one in spec.services.values())
+    return treatment_of(spec).has_own_settings
 
 
 def list_stored_for(stored: StoredState, target: Deployment) -> dict[str, tuple[str, ...]]:

@@ -25,6 +25,7 @@ from zlayer.model.storage.data import (
     PROOF_LABEL,
     QUERY_FAILED,
     QUERY_NOT_TRUE,
+    STATE,
     UNPROVEN_S,
     BackupContent,
     DataBackup,
@@ -33,7 +34,7 @@ from zlayer.model.storage.data import (
     ExchangedVolume,
     Proof,
     RestoreRecord,
-    is_temporary,
+    StateDelay,
 )
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -46,6 +47,7 @@ from zlayer.model.storage.host_folders import (
     saved_folders,
     saved_volume_names,
 )
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.model.workload import fingerprint
 
@@ -61,6 +63,7 @@ QUICK_RETRIES = 3  # within 15 minutes; then once an hour
 QUICK_RETRY_S = 300.0
 RETRY_S = 3600.0
 _SILENT_NODE = re.compile(r"\bnode \S+ does not answer")  # asking the node again is cheap, so the retries stay quick
+STATE_LATE_S = 600.0
 LATE_SCHEDULES = 1.5  # a backup that is older than this many intervals is late
 
 
@@ -377,6 +380,26 @@ def find_data_problems(plans: Mapping[tuple[str, ...], DataPlan], now: float) ->
     )
 
 
+def find_state_delay(delays: Mapping[str, StateDelay], now: float) -> tuple[DataProblem, ...]:
+    """Return a problem if a changed state has been on its way to a target for too long. `delays`: by target."""
+    late = {target: delay for target, delay in sorted(delays.items()) if now >= delay.since + STATE_LATE_S}
+    if not late:
+        return ()
+    since = min(delay.since for delay in late.values())
+    cause = next(filter(None, (delay.problem for delay in late.values())), "")
+    cause = cause or "the upload still runs, or waits for the lock of a killed restic, which ends after 30 minutes"
+    problem = DataProblem(
+        deployment=CLUSTER_REPOSITORY,
+        service=STATE,
+        kind="late",
+        since=since + STATE_LATE_S,
+        message=f"its last changes have not reached {', '.join(late)}, so a recovery would get older secrets and "
+        f"deployments: {cause}",
+        fix="zlayer backup create",
+    )
+    return (problem,)
+
+
 def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> DataProblem | None:
     late_at = (plan.good_at or plan.since) + LATE_SCHEDULES * plan.interval_s
     kind: Literal["failed", "late", "unproven"] = "failed"
@@ -452,7 +475,9 @@ def unprotected_services(deployment: Deployment) -> Sequence[str]:
     services = deployment.services.values()
     names = [one.name for one in services if one.rtype == "service" and one.backup is None and saved_volume_names(one)]
     covered = {name for one in services if one.rtype == "service" or one.backup for name in saved_volume_names(one)}
-    for job in () if deployment.branch or is_temporary(deployment) else services:
+    if not treatment_of(deployment).is_backed_up:
+        return names
+    for job in services:
         if uncovered := {volume.name for volume in job.volumes if volume.name and not volume.read_only} - covered:
             names.append(job.name)
             covered |= uncovered

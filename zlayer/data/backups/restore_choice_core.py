@@ -4,7 +4,7 @@ Backups are listed by service, but several services may write one volume, and a 
 Every choice here is that of `choose_offers`, which `zlayer restore --all` follows, among the sources that qualify.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
@@ -27,9 +27,11 @@ from zlayer.data.backups.recovery_plan_core import (
 )
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.generations import UNSTAMPED
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount
 from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.recovery_plans import RestoreChoice, VolumeSource
+from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import find_database
 
 
@@ -70,6 +72,11 @@ def choose_by_volume(deployment: str, own: Holdings, others: Sequence[Holdings],
     return RestoreChoice(sources=sources, problem=problem, fix=fix)
 
 
+def choose_default(own: Holdings, readable: Collection[str], *, is_waiting: bool) -> Source | None:
+    """Return which of its own sources a service gets if a restore names none. `readable`: the targets that work."""
+    return choose_own_source(own.at_targets(readable)) if is_waiting else choose_restore(own)
+
+
 def advise_earlier_data(own: Holdings, others: Sequence[Holdings], restored: DataBackup) -> tuple[str, ...]:
     """Return the commands that restore the last data from before the `restored` data began on an empty volume."""
     if own.spec is None:
@@ -87,6 +94,12 @@ def advise_earlier_data(own: Holdings, others: Sequence[Holdings], restored: Dat
 def advise_offer(deployment: str, offer: Offer) -> str:
     """Return the command that restores an offer through the service that it is for."""
     return _format_command(deployment, offer.spec.name, offer)
+
+
+def advise_replacing(deployment: str, key: VolumeKey, offer: Offer) -> str:
+    """Return the command that restores an offer into a volume or bind mount that has files."""
+    command = advise_offer(deployment, offer)
+    return f"{command} --overwrite-folders" if is_host_folder(key) else command
 
 
 def _choose_offers(

@@ -16,11 +16,12 @@ from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
-from zlayer.node.agent.volumes.disk_notes import doubt_departures
+from zlayer.node.agent.volumes.disk_notes import doubt_departures, has_disk_note
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.leftovers import discard_leftovers
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies, list_formers
-from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
+from zlayer.node.agent.volumes.volume_mounts import disk_image_path, find_unknown_volumes
 from zlayer.node.images import ImageUse
 
 __all__ = [
@@ -42,10 +43,13 @@ __all__ = [
     "count_keys",
     "describe_table",
     "discard_leftovers",
+    "disk_image_path",
     "doubt_departures",
     "fetch_state",
     "find_method",
     "find_unknown_volumes",
+    "has_disk_note",
+    "has_files",
     "list_formers",
     "list_snapshots",
     "lock_as",

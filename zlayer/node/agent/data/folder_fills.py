@@ -10,6 +10,7 @@ from pathlib import Path
 
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import make_folder, remove_tree
+from zlayer.base.folder_passes import LEFT_OUT
 from zlayer.base.paths import Paths
 from zlayer.base.volume_paths import mount_without_links
 from zlayer.errors import ForbiddenError, NotFoundError
@@ -19,15 +20,16 @@ from zlayer.node.agent.container.host_access import has_network_mount
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.folder_files import (
     drop_staged,
-    has_files,
     make_staged,
     name_staged,
     open_staging,
+    path_of,
     place_staged,
 )
 from zlayer.node.agent.data.local_copy import LocalCopy, survey_volume
 from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.volume_files import copy_settings
+from zlayer.node.agent.volumes.folder_content import has_files
 from zlayer.node.agent.volumes.node_volumes import disk_errors
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
@@ -65,7 +67,7 @@ class FolderFills:
                 await self._stage_from_own_disk(staging, restic, part)
                 return
             try:
-                await restic.restore(part.snapshot, _path_of(mount) / _RESTORED)
+                await restic.restore(part.snapshot, path_of(mount) / _RESTORED)
             finally:
                 os.close(mount)
             await run_in_volume_thread(name_staged, staging, (_RESTORED, part.file))
@@ -76,7 +78,7 @@ class FolderFills:
         try:
             async with self._guard.at(local).guarding(Demand(_WORK, part.read_bytes, is_urgent=True)):
                 await restic.restore(part.snapshot, local)
-            await run_in_volume_thread(_copy, local / part.file, staging)
+            await run_in_volume_thread(copy_to_staging, local / part.file, staging)
         finally:
             await asyncio.shield(run_in_volume_thread(remove_tree, local))
 
@@ -90,7 +92,7 @@ class FolderFills:
             survey = await run_in_volume_thread(survey_volume, loaded, ())
         async with self._staging(key, survey.used_bytes) as staging:
             await run_in_volume_thread(copy_settings, await run_in_volume_thread(self._folders.find, key), loaded)
-            await run_in_volume_thread(_copy, loaded, staging)
+            await run_in_volume_thread(copy_to_staging, loaded, staging)
 
     @contextlib.asynccontextmanager
     async def _staging(self, key: VolumeKey, size_bytes: int) -> AsyncIterator[int]:
@@ -125,14 +127,10 @@ class FolderFills:
         return has_former
 
 
-def _copy(source: Path, staging: int) -> None:
+def copy_to_staging(source: Path, staging: int) -> None:
+    """Stage the files of a volume. Blocks, and raises ConflictError without space, OSError."""
     staged = make_staged(staging)
     try:
-        LocalCopy(source, _path_of(staged), ()).update(since_ns=0)
+        LocalCopy(source, path_of(staged), LEFT_OUT).update(since_ns=0)
     finally:
         os.close(staged)
-
-
-def _path_of(descriptor: int) -> Path:
-    """Return a path to an open folder that stays valid when the folder is renamed, also for child processes."""
-    return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
