@@ -46,7 +46,7 @@ def decode_response(raw: bytes, type_: type[T], where: str = "") -> T:
 
 
 def _tolerant(type_: Any) -> Any:
-    """Return the type with `str` in place of each Literal of strings. Does not support recursive records."""
+    """Return the type with `str` in place of each Literal of strings. A record may contain only itself recursively."""
     origin, arguments = get_origin(type_), get_args(type_)
     if origin is Literal:
         return str if all(isinstance(word, str) for word in arguments) else type_
@@ -66,11 +66,17 @@ def _tolerant_record(record_type: type[msgspec.Struct]) -> type[msgspec.Struct]:
     fields = [
         (field.name, tolerant_type, _field_default(field))
         for field in msgspec.structs.fields(record_type)
+        if not _names(field.type, record_type)
         if (tolerant_type := _tolerant(field.type)) != field.type
     ]
     if not fields:
         return record_type
     return msgspec.defstruct(record_type.__name__, fields, bases=(record_type,), frozen=True, kw_only=True)
+
+
+def _names(type_: Any, record_type: type) -> bool:
+    """Return whether a type is the record, or a collection of it."""
+    return type_ is record_type or any(_names(argument, record_type) for argument in get_args(type_))
 
 
 def _field_default(field: msgspec.structs.FieldInfo) -> Any:
