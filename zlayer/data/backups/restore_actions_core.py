@@ -62,7 +62,7 @@ class Fill(NamedTuple):
     mounts: Set[str]
 
 
-class RestoreActions(msgspec.Struct, frozen=True, kw_only=True):
+class RestoreActions(NamedTuple):
     """First the `fills`. Then the service is refused, or only started, or gets its `source` and starts."""
 
     fills: Sequence[Fill] = ()
