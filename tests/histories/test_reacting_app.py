@@ -46,6 +46,7 @@ def test_the_histories_notice_commands_that_need_a_connection(monkeypatch: pytes
 
 def test_the_histories_notice_a_database_that_loses_its_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlayer.control.scheduler.occupancy.list_kept_room", lambda *_: ())
+    monkeypatch.setattr("zlayer.control.scheduler.surplus.Surplus.select_added", lambda *_: set())
     assert simulate(lose("primary", App(web="rps")))[0]
 
 
