@@ -46,12 +46,13 @@ def test_the_histories_notice_commands_that_need_a_connection(monkeypatch: pytes
 
 def test_the_histories_notice_a_database_that_loses_its_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlayer.control.scheduler.occupancy.list_kept_room", lambda *_: ())
-    monkeypatch.setattr("zlayer.control.scheduler.surplus.Surplus.select_added", lambda *_: set())
+    monkeypatch.setattr("zlayer.control.scaling.room.plan_room", lambda *_: {})
     assert simulate(lose("primary", App(web="rps")))[0]
 
 
 @in_world("three servers", app=App(web="rps"))
 async def test_a_restore_on_full_nodes_needs_no_replica_to_yield(world, roles) -> None:
+    assert world.has_full_nodes(world.server.deployments.service("shop", "web").replicas)
     await world.restore("")
     await asyncio.sleep(30)
     assert world.acks[-1].at > world.now() - 2

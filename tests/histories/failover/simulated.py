@@ -51,6 +51,7 @@ ELECTION_S = 3.0
 RECORDS_PER_TICK = 12  # a standby that is behind catches up slowly
 LOOK_S = 60.0  # until the leader has looked at a standby that has returned from a snapshot
 SURGE_S = 150.0  # for so long after the last commit, the proxies report each second
+CONFIRM_S = 7.0  # the same after any change of the traffic: the autoscaler needs a second report
 KEY = ("shop", "db")
 SEED_TEXT = "History(layout={!r}, is_synchronous={!r}, episodes={!r})"  # each app meets the same timing
 
@@ -85,6 +86,7 @@ class SimulatedWorld(World):
         self._routed: set[int] = set()  # the pids of primaries
         self._restored: set[str] = set()  # the machines that have got their snapshots
         self._restored_at = 0.0
+        self._traffic_changed_at = -CONFIRM_S
         self._broken: list[Postgres] = []
         self._stored_at_snapshot: dict[str, bytes] = {}
         self._site: SimulatedSite | None = None
@@ -201,7 +203,10 @@ class SimulatedWorld(World):
         stats, traffic = self._find_stats(machine), self._count_traffic(machine)
         has_other_traffic = stats and traffic and traffic.allocations != (stats.traffic and stats.traffic.allocations)
         is_surging = traffic and any(one.open for one in traffic.allocations) and self._paused_s() < SURGE_S
-        if stats is None or replace(stats, **disk) != stats or has_other_traffic or is_surging:
+        if has_other_traffic:
+            self._traffic_changed_at = self.now()
+        is_surging = is_surging or self.now() < self._traffic_changed_at + CONFIRM_S
+        if stats is None or replace(stats, **disk) != stats or is_surging:
             stats = NodeStats(node=machine.name, at=machine.steady_time, routing_revision=10**9, **disk)
             await self.tables.stats.put(machine.name, replace(stats, traffic=traffic))
         # An agent writes each step down before it takes it
