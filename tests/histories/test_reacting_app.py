@@ -46,6 +46,7 @@ def test_the_histories_notice_commands_that_need_a_connection(monkeypatch: pytes
 
 def test_the_histories_notice_a_database_that_loses_its_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlayer.control.scheduler.occupancy.list_kept_room", lambda *_: ())
+    monkeypatch.setattr("zlayer.control.scheduler.placement.Scheduler._is_heir", lambda *_: False)
     monkeypatch.setattr("zlayer.control.scaling.room.plan_room", lambda *_: {})
     assert simulate(lose("primary", App(web="rps")))[0]
 
@@ -77,13 +78,14 @@ async def test_the_prediction_names_a_standby_that_would_not_fit(world, roles) -
     assert world.server.deployments.service("shop", "web").replicas == world.web()["scale"]["replicas"]
 
 
-@in_world("three servers", app=App(web="rps"))
-async def test_the_prediction_names_a_database_that_would_not_fit_in_its_standbys_place(world, roles) -> None:
-    node = (await world.tables.nodes.get(roles["standby"])).value
-    await world.tables.nodes.put(node.id, replace(node, memory_bytes=node.memory_bytes // 8))
-    await asyncio.sleep(0.1)
-    (said,) = [one for one in await world.predict(roles["primary"]) if one["subject"] == "shop/db"]
-    assert (said["down_s"], "would not fit in its standby's place" in said["text"]) == (None, True)
+@in_world("three servers", app=App(web="replicas"))
+async def test_a_database_takes_its_standbys_place_although_a_deploy_has_overfilled_the_node(world, roles) -> None:
+    await world._send(resources=world._take_places(5))  # new limits apply in place
+    await asyncio.sleep(60)
+    begun_at = world.now()
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(60)
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 20
 
 
 def check_no_scale_up(role: str):

@@ -6,11 +6,13 @@ import msgspec
 import pytest
 from rig.control.fake_nodes import NODE, Cluster, running, shop
 
-from zlayer.model.deployment import AdaptiveScale, FixedScale, Placement, Resources, Targets, Volume
+from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, Placement, Resources, Targets, Volume
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.ids import NodeId
 from zlayer.model.records import ScaleRecord
+from zlayer.model.storage.data import TEMPORARY_LABEL
 from zlayer.model.storage.volume_moves import MoveRecord
+from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.store import CLUSTER
 
 GIB = 2**30  # a fake node offers 24
@@ -100,3 +102,15 @@ async def test_replicas_yield_on_the_target_of_a_move_while_it_still_copies(tmp_
             )
         )
         assert (count_ready(cluster, "shop"), count_ready(cluster, "store")) == (2, 1)
+
+
+async def test_replicas_yield_to_the_server_that_loads_a_restore(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await deploy_database(cluster, gib=6)
+        await fill_with_web(cluster, 3)
+        (database,) = cluster.cache.find(cluster.tables.deployments, "store").value.spec.services.values()
+        loader = msgspec.structs.replace(database, endpoints=(), copy_of="store", labels={TEMPORARY_LABEL: "restore"})
+        await cluster.tables.volumes.put(("store-restored", "data"), VolumeRecord(node=NODE))
+        await cluster.admission.admit(Deployment(name="store-restored", services={"web": loader}))
+        await cluster.until(lambda: cluster.places("store-restored").get("store-restored.web.1") == NODE)
+        assert await list_changes(cluster) == ["8 → 2: makes room for store-restored/web"]

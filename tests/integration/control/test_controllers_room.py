@@ -220,3 +220,12 @@ async def test_a_replica_yields_to_the_only_replica_of_a_service_whose_node_is_l
         await cluster.admission.give_up_node(home)
         await cluster.until(lambda: cluster.places("shop").get("shop.worker.1") not in (None, home))
         assert scale_of(cluster).reason == "makes room for the start of worker, which fits on no node"
+
+
+async def test_waiting_replicas_do_not_fail_a_deploy_that_replaces_none(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.admission.admit(scaled_shop())
+        await autoscale(cluster, 8, 4)
+        await cluster.admission.admit(scaled_shop(least=2))
+        await cluster.until(lambda: rollout_of(cluster) != (1, "done") and rollout_of(cluster)[1] != "rolling")
+        assert (rollout_of(cluster), await changes(cluster)) == ((2, "done"), ["8 → 4"])

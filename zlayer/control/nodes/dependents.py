@@ -82,7 +82,6 @@ def read_facts(stored: StoredState, servers: ClusterView, resolved: Mapping[str,
         },
         only_images=dict(_find_only_images(stored, nodes.keys())),
         find_unplaced=room.find_unplaced,
-        find_obstacle=room.find_obstacle,
         has_standby_room=room.has_standby_room,
     )
 

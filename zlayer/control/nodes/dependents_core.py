@@ -74,8 +74,6 @@ class ClusterFacts(msgspec.Struct, frozen=True, kw_only=True):
     only_images: Mapping[str, NodeId] = {}  # services whose uploaded image is on a single server
     # Returns the services of which a replica on this node would fit on no other one
     find_unplaced: Callable[[NodeId, Sequence[ServiceFacts]], Set[str]] = lambda *_: frozenset()
-    # Returns why a database would not fit in the place of its standby; empty: it would
-    find_obstacle: Callable[[ServiceFacts], str] = lambda _: ""
     # Returns whether a new standby would fit after the loss of this node, and the replacement of the movable services
     has_standby_room: Callable[[NodeId, Sequence[ServiceFacts], ServiceFacts], bool] = lambda *_: True
 
@@ -249,9 +247,6 @@ class _Failure:
             why = "its standby is not ready"
         elif service.is_busy:
             why, fix = "its volume is being changed", "zlayer volume ls"
-        elif obstacle := self._cluster.find_obstacle(service):
-            why = f"it would not fit in its standby's place, because {heir.name} {obstacle}"
-            fix = f"lower its `resources`, or those of other services on {heir.name}"
         elif self._should_wait(service, heir):
             if standby.is_synchronous:
                 return _describe(service, "fails over in about 20 s, and loses no commit", "", FAILOVER_S)

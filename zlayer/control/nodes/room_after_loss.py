@@ -14,7 +14,6 @@ from zlayer.control.scheduler.surplus import Surplus
 from zlayer.model.deployment import Placement
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import describe_mismatch
-from zlayer.store import replica_views, service_key
 
 _NEW = AllocationId("new")
 
@@ -33,18 +32,6 @@ class RoomAfterLoss:
         pending = _list_replacements(lost, services)
         results = zip(pending, _place_without(self._index, lost, pending), strict=True)
         return {f"{one.deployment}/{one.service.name}" for one, result in results if not result.node}
-
-    def find_obstacle(self, database: ServiceFacts) -> str:
-        """Return why the database would not fit in the place of its standby; empty: it would."""
-        standby = database.standby
-        if standby is None or standby.node is None:
-            return ""
-        views = replica_views(self._stored.cache, self._stored.tables)
-        copies = (view.allocation.id for view in views.get(service_key(standby.copy, database.spec.name), ()))
-        pending = PendingReplica(id=_NEW, deployment=database.deployment, service=database.spec, replica=1)
-        with self._occupancy.without(copies) as index:
-            (result,) = place_on(index, [pending], dict.fromkeys(pending.volumes, standby.node), {})
-        return result.rejection
 
     def has_standby_room(self, lost: NodeId, services: Sequence[ServiceFacts], database: ServiceFacts) -> bool:
         """Return whether a new standby would fit if the replicas above `min` yielded. Also True if no node is left for

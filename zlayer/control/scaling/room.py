@@ -48,7 +48,9 @@ class RoomController:
         self._cache = cache
         self._clock = clock
         self._occupancy = Occupancy(tables, cache, config.scheduler)  # filled when it is first needed
-        self._changed: Wakeup = cache.changed(tables.allocations, tables.deployments, tables.scale, tables.volume_moves)
+        self._changed: Wakeup = cache.changed(
+            tables.allocations, tables.deployments, tables.scale, tables.rollouts, tables.volume_moves
+        )
 
     async def turn(self) -> None:
         """Check all deployments with targets, then wait for a change."""

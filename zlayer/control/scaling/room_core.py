@@ -119,7 +119,9 @@ def _list_claims(service: ServiceRoom) -> list[Allocation]:
     waiting = [one for one in allocations if one.node is None and one.desired != "stopped" and one.unplaced]
     waiting = [one for one in waiting if not one.is_too_large and not _waits_for_lock(one)]
     # With more replicas than wanted, an update proceeds: an old one leaves when its successor is ready
-    is_stuck = service.is_rolling and service.scale is not None and len(service.placed) <= service.scale.wanted
+    wanted = service.scale.wanted if service.scale is not None else 0
+    lacks_new = sum(one.workload == service.workload for one in service.placed) < wanted
+    is_stuck = service.is_rolling and lacks_new and len(service.placed) <= wanted
     is_down = not service.placed  # it wakes up, or has lost its node
     return [one for one in waiting if one.run or ((is_stuck or is_down) and one.workload == service.workload)][:1]
 

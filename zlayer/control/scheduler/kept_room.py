@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
+from zlayer.model.storage.data import TEMPORARY_LABEL
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import VolumeKey, volume_keys
 from zlayer.store import Tables, WatchCache
@@ -25,7 +26,8 @@ class KeptRoom(NamedTuple):
 
 
 def list_kept_room(cache: WatchCache, tables: Tables) -> Iterator[KeptRoom]:
-    """Yield the room of each replica with named volumes, also of those that run. Previews keep none."""
+    """Yield the room of each replica with named volumes, also of those that run. Previews and copies keep none,
+    but the server that loads the data of a restore or an upgrade does."""
     moves = (record.value for record in cache.snapshot(tables.volume_moves).values())
     targets = {key: move.target for move in moves if move.state in ("copying", "switching") for key in move.volumes}
     for spec, service in cache.memoize("keepers of room", (tables.deployments,), lambda _: _list(cache, tables)):
@@ -47,7 +49,8 @@ def _list(cache: WatchCache, tables: Tables) -> list[tuple[Deployment, Service]]
         for record in records
         if not (record.deleting or record.spec.branch)
         for service in record.spec.services.values()
-        if service.rtype == "service" and not service.copy_of and any(volume.name for volume in service.volumes)
+        if service.rtype == "service" and any(volume.name for volume in service.volumes)
+        if not service.copy_of or TEMPORARY_LABEL in service.labels
     ]
 
 

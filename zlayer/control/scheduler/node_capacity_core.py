@@ -188,12 +188,12 @@ class NodeCapacity:
             free_bytes += self.yielding_memory_bytes
         elif self.yielding_addresses + addresses > self.addresses // 2:  # an address cannot be used twice
             return "has no address for another preview: these get at most half of them"
-        if cpu_millicores > free_cpu_millicores:
+        if cpu_millicores > max(0, free_cpu_millicores):  # a successor that needs no more fits on an overfull node, too
             factor = self.record.cpu_millicores / self.cpu_millicores if resources.reserves_cpu else 1
             sizes = (cpu_millicores, max(0, free_cpu_millicores), self.cpu_millicores)
             needed, left, total = (int(value * factor) for value in sizes)
             return f"has too little cpu: {needed}m needed, {left}m of {total}m free"
-        if memory_bytes > free_bytes:
+        if memory_bytes > max(0, free_bytes):
             factor = self.record.memory_bytes / self.memory_bytes if resources.reserves_memory else 1
             sizes = (memory_bytes, max(0, free_bytes), self.memory_bytes)
             needed, left, total = (int(value * factor) >> 20 for value in sizes)

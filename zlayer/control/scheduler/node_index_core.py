@@ -291,7 +291,7 @@ class NodeIndex:
 
     def why_rejected(self, node: NodeCapacity, request: PlacementRequest, *, is_only_choice: bool = False) -> str:
         """Return why the node cannot run the replica; empty: it can. `is_only_choice`: a full disk is no reason."""
-        return _why_excluded(node, request.placement, is_only_choice=is_only_choice) or request.why_rejected(node)
+        return why_excluded(node, request.placement, is_only_choice=is_only_choice) or request.why_rejected(node)
 
     def sorted_nodes(self, placement: Placement) -> "_SortedNodes":
         """Return the nodes whose state and labels allow the placement, whatever their free capacity, best first."""
@@ -300,7 +300,7 @@ class NodeIndex:
         key = selector_key(placement)
         sorted_nodes = self._sorted.pop(key, None)
         if sorted_nodes is None:
-            allowed = [node for node in self.nodes.values() if not _why_excluded(node, placement)]
+            allowed = [node for node in self.nodes.values() if not why_excluded(node, placement)]
             sorted_nodes = _SortedNodes(allowed, is_pack=placement.strategy == "pack")
         else:
             for node in self._changed[sorted_nodes.applied_changes :]:
@@ -380,7 +380,7 @@ class _SortedNodes:
         insort(self.entries, (*key, node))
 
 
-def _why_excluded(node: NodeCapacity, placement: Placement, *, is_only_choice: bool = False) -> str:
+def why_excluded(node: NodeCapacity, placement: Placement, *, is_only_choice: bool = False) -> str:
     """Return why the node's state or labels rule it out, whatever its free capacity; empty: they do not."""
     if node.record.is_drained:
         return f"is drained; to undo: zlayer node undrain {node.record.name}"

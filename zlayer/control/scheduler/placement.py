@@ -152,6 +152,7 @@ class Scheduler:
         added = self._surplus.select_added(pending)
         memory = self._surplus.read_free_memory() if added else FreeMemory()
         batch = [_expect_memory(one, memory) if one.id in added else one for one in pending]
+        batch = [msgspec.structs.replace(one, is_heir=True) if self._is_heir(one) else one for one in batch]
         batch = self._order_by_need(batch, added, volumes)
         results = place_on(self._occupancy.update(), batch, volumes, busy, memory.node_bytes)
         return [
@@ -159,6 +160,17 @@ class Scheduler:
             for replica, result in zip(batch, results, strict=True)
             if replica.id in waiting
         ]
+
+    def _is_heir(self, replica: PendingReplica) -> bool:
+        """Return whether the replica is the first one on the data that a standby has handed over."""
+        if replica.service.standby is None or replica.is_prepared:
+            return False
+        for key in replica.volumes:
+            volume = self._cache.find(self._tables.volumes, *key).value
+            move = self._cache.find(self._tables.volume_moves, *key).value
+            if volume and move and volume.generation.reason == "takeover" and move.state == "starting":
+                return True
+        return False
 
     def _order_by_need(
         self, pending: Sequence[PendingReplica], added: Collection[AllocationId], volumes: Mapping[VolumeKey, NodeId]

@@ -21,7 +21,7 @@ import msgspec
 
 from zlayer.config import SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import NodeCapacity, ReplicaIdentity, ResourceRequest
-from zlayer.control.scheduler.node_index_core import NodeIndex, PlacementRequest, Reservation
+from zlayer.control.scheduler.node_index_core import NodeIndex, PlacementRequest, Reservation, why_excluded
 from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation
 from zlayer.model.deployment import Resources, Service
 from zlayer.model.diagnosis.conditions import Reason
@@ -54,6 +54,7 @@ class PendingReplica(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""
     inherits_data: bool = False  # see `Allocation.inherits_data`
     is_preview: bool = False
+    is_heir: bool = False  # it takes the place of its standby, also on a node whose limits add up to too much
     expected_bytes: int = 0  # memory that its node must have available; 0: it is placed in any case
 
     @property
@@ -247,7 +248,11 @@ def _place_at_data(
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}", reason=reason)
     (home,) = known.values()
     index.hand_over_kept(home, pending.identity)
-    if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):
+    if pending.is_heir:  # a deploy raises limits in place, without asking for room
+        why = why_excluded(home, request.placement, is_only_choice=True)
+    else:
+        why = index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding)
+    if why:
         reason, text = _explain_home(home, volume), f"waits for {volumes}, which {why}"
         return PlacementResult(id=pending.id, node=None, why=text, rejection=why, reason=reason)
     index.reserve(home, request)
