@@ -201,7 +201,7 @@ class Server:
             state_backup=str,
             data=data.schedule.summary,
             standbys=data.standbys.list,
-            finders=[data.recovery_plans.find_unmounted] if data.recovery_plans else (),
+            finders=[plans.find_unmounted, plans.unused.find_problems] if (plans := data.recovery_plans) else (),
         )
         self.problems = Problems(tables, cache, self.deployments, sources, clock)
         decisions = Decisions(self._store, tables, clock, CONFIG.rollout, CONFIG.store)

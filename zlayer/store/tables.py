@@ -71,6 +71,7 @@ from zlayer.model.storage.former_data import FormerRecord
 from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.major_upgrades import UpgradeRecord
 from zlayer.model.storage.standbys import StandbyRecord
+from zlayer.model.storage.unused_backups import UnusedRecord
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import ClaimRecord, FoundRecord, VolumeRecord
@@ -167,6 +168,7 @@ class Tables:
         self.volume_copies = Records(store, "data/copies", CopyRecord)
         self.volume_claims = Records(store, "data/claims", ClaimRecord)
         self.volume_found = Records(store, "data/found", FoundRecord)
+        self.unused_backups = Records(store, "data/unused", UnusedRecord)
         self.volume_formers = Records(store, "data/formers", FormerRecord)
         self.image_uploads = Records(store, "images/uploads", UploadsRecord)
         self.image_updates = Records(store, "images/updates", UpdatesRecord)
@@ -246,6 +248,7 @@ class Tables:
             self.volume_copies,
             self.volume_claims,
             self.volume_found,
+            self.unused_backups,
             self.volume_formers,
             self.notice_targets,
             self.notice_problems,

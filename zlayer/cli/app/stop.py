@@ -53,6 +53,7 @@ def start(service: Target, wait: bool, timeout: float, yes: bool) -> None:
 
     If a volume's data is missing, as on a new server, this gives the data up: the service starts with an empty volume.
     You are asked if a backup or a copy has the data, which `zlayer restore --all` would bring back.
+    With --yes, a service that lacks no data gives up the backups that a recovery has left unused.
 
     \b
     Examples:

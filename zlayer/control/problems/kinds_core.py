@@ -83,6 +83,7 @@ KINDS: Mapping[str, Kind] = {
     "failover": Kind("", is_repeated=False, is_immediate=True),
     "stray-data": Kind(""),
     "missing-data": Kind("", "backup_after_s", is_repeated=False),
+    "unused-backup": Kind("", "backup_after_s", is_repeated=False),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(
         "{} has no data outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False

@@ -37,7 +37,7 @@ from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServe
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, FindFillable, IdentifyVolume
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
+from zlayer.model.storage.data import FILE_METHODS, NOT_RUNNING, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
 from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
@@ -199,7 +199,13 @@ class InPlaceRestore:
                 await loading.remove_copy()
         if backup.method == "postgres" and exchanges:
             await write_checkpoints(self._nodes, parts.volumes.user_statuses([exchanges[0].volume]))
-        stopped_s = await self._switch(exchanges, copy, started_at)
+        try:
+            stopped_s = await self._switch(exchanges, copy, started_at)
+        except DataBackupError as exc:
+            if exc.outcome == NOT_RUNNING:  # the service has the data all the same
+                await self._settle_unused(exchanges)
+            raise
+        await self._settle_unused(exchanges)
         for key, failure in folders.failures.items():
             raise DataBackupError(
                 f"{self._name} has the data of {backup.id}, except in the host folder {folder_path(key)}",
@@ -227,6 +233,11 @@ class InPlaceRestore:
             later_releases=find_later_releases(deployed.spec, service, backup, runs) if deployed is not None else (),
             later_jobs=find_later_jobs(deployed.spec, (*exchanged, *folders.filled), backup, runs) if deployed else (),
         )
+
+    async def _settle_unused(self, exchanges: Sequence[ExchangedVolume]) -> None:
+        if self._is_of_volumes:
+            restored = [*(one.volume for one in exchanges), *self._folders.filled]
+            await self._parts.missing.settle_unused(self._deployment, restored, self._backup)
 
     async def _start_unchanged(self) -> DataRestored:
         """Start a service that waits for its data, and whose folders have got files meanwhile, as by the restore of

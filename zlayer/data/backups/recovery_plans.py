@@ -24,6 +24,7 @@ from zlayer.data.backups.recovery_plan_core import (
 from zlayer.data.backups.recovery_steps_core import explain_steps, list_kept, list_restored_folders, separate_shared
 from zlayer.data.backups.restore_actions_core import DataFacts
 from zlayer.data.backups.restore_choice_core import advise_offer
+from zlayer.data.backups.unused_backups import UnusedBackups
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
@@ -59,6 +60,7 @@ class RecoveryPlans:
         self._backups, self._later_backups, self._continuous = backups, later_backups, continuous
         self._facts = restores.facts
         self._recoveries = recoveries
+        self.unused = UnusedBackups(tables, cache, restores.facts, restores.missing)
 
     async def plan(self, is_visible: Callable[[str], bool]) -> RecoveryPlan:
         """Return the plan for the visible deployments. Reads the targets of those that lack data."""
@@ -177,14 +179,19 @@ class RecoveryPlans:
         return [] if deployed is None or deployed.deleting else list(deployed.spec.services.values())
 
     def _list_affected(self, is_visible: Callable[[str], bool]) -> Iterator[Deployment]:
-        """Yield the deployments that lack data, or in whose folders the recovery has found files."""
-        with_found = {key[0] for key in self._cache.snapshot(self._tables.volume_found)}
+        """Yield the deployments that lack data, or in whose folders a recovery has found files."""
+        found = (*self._cache.snapshot(self._tables.volume_found), *self._cache.snapshot(self._tables.unused_backups))
+        with_found = {key[0] for key in found}
         for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
             spec = stored.value.spec
             if stored.value.deleting or not treatment_of(spec).is_lasting or not is_visible(spec.name):
                 continue
-            if self._plan_steps(spec, {}) or (spec.key in with_found and self._facts.read(spec.name).found):
+            if self._plan_steps(spec, {}) or (spec.key in with_found and self._has_found(spec)):
                 yield spec
+
+    def _has_found(self, spec: Deployment) -> bool:
+        facts = self._facts.read(spec.name)
+        return bool(facts.found or facts.unused_backups)
 
     async def _plan_deployment(self, spec: Deployment, *, is_read: bool) -> tuple[DataFacts, Sequence[RecoveryStep]]:
         """Return the facts as the first restore will find them, and the steps. `is_read`: all targets were."""

@@ -5,15 +5,17 @@ from pathlib import PurePosixPath
 
 import msgspec
 
-from zlayer.data.backups.recovery_core import Holdings, Source, stored_part
-from zlayer.data.backups.recovery_plan_core import Offer, choose_offers, describe_offer, list_parts, list_written
+from zlayer.data.backups.recovery_plan_core import Offer, describe_offer, list_parts, list_written
 from zlayer.data.backups.restore_actions_core import RECOVER, DataFacts, plan_restore
 from zlayer.data.backups.restore_choice_core import advise_replacing
-from zlayer.model.storage.data import DataBackup
+from zlayer.data.backups.unused_core import choose_earlier
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, has_more_than, select_mounted
 from zlayer.model.storage.recovery_plans import KeptVolume, RecoveryStep
+from zlayer.model.storage.unused_backups import Skip
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey
+
+KEEPS_FILES = "keeps its files"
 
 
 def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[RecoveryStep]:
@@ -38,13 +40,23 @@ def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[R
 
 
 def list_kept(facts: DataFacts) -> Iterator[KeptVolume]:
-    """Yield the mounts that keep what the recovery has found in them, although a backup has data of them."""
+    """Yield the mounts that keep what a recovery has found in them, although a backup has data of them."""
+    if not facts.holdings:
+        return
+    holdings = facts.holdings.values()
+    writer = next(iter(holdings)).lineage.writer
+    named: set[tuple[VolumeKey, str]] = set()
     for key, found in sorted(facts.found.items()):
-        # The new server backs up the found files, too
-        earlier = (_select_before(holdings, found) for holdings in facts.holdings.values())
-        offer = choose_offers(earlier).get(key[1])
-        if offer is not None and offer.may_have(key) and (found.has_files or _has_files(offer, key, found)):
-            yield _describe_kept(facts.deployment, key, offer, "keeps its files" if found.has_files else "stays empty")
+        offer = choose_earlier(key, Skip(at=found.at, writer=writer), holdings)
+        if offer is not None and (found.has_files or _has_files(offer, key, found)):
+            named.add((key, describe_offer(facts.deployment, offer)))
+            yield _describe_kept(facts.deployment, key, offer, KEEPS_FILES if found.has_files else "stays empty")
+    for key, skip, offer in facts.unused_backups:
+        is_planned = key in facts.missing and facts.offers.get(key[1]) == offer
+        if not is_planned and (key, describe_offer(facts.deployment, offer)) not in named:
+            named.add((key, describe_offer(facts.deployment, offer)))
+            state = KEEPS_FILES if skip.writer == writer else "had other files at an earlier recovery"
+            yield _describe_kept(facts.deployment, key, offer, state)
 
 
 def separate_shared(
@@ -67,15 +79,6 @@ def list_restored_folders(step: RecoveryStep, facts: DataFacts) -> Sequence[Volu
     """Return the bind mounts that the step fills from a backup."""
     names = {volume.name for volume in step.volumes if volume.source == "backup"}
     return sorted(key for key in facts.missing if is_host_folder(key) and describe_mount(key) in names)
-
-
-def _select_before(holdings: Holdings, found: FoundRecord) -> Holdings:
-    def is_earlier(source: Source) -> bool:
-        began_at = source.made_at if isinstance(source, DataBackup) else source.span.since
-        return began_at < found.at or not holdings.lineage.is_own(stored_part(source))
-
-    leftovers = [backup for backup in holdings.leftovers if is_earlier(backup)]
-    return msgspec.structs.replace(holdings.only(filter(is_earlier, holdings.sources)), leftovers=leftovers)
 
 
 def _has_files(offer: Offer, key: VolumeKey, found: FoundRecord) -> bool:

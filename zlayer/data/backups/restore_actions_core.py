@@ -20,12 +20,14 @@ from zlayer.data.backups.recovery_plan_core import (
     name_mount,
 )
 from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume
+from zlayer.data.backups.unused_core import UnusedBackup, find_unused
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup, DataRestoreRequest
 from zlayer.model.storage.host_folders import SLASH
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RestoreChoice
+from zlayer.model.storage.unused_backups import UnusedRecord
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey, has_replica
 
 RECOVER = DataRestoreRequest(is_beside=False)  # what `zlayer restore --all` asks for each service
@@ -41,12 +43,18 @@ class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     recorded: Set[VolumeKey]  # the volumes that exist
     missing: Set[VolumeKey]  # those that are marked
     found: Mapping[VolumeKey, FoundRecord] = {}  # those without a mark that the recovery has left as they were
+    unused: Mapping[VolumeKey, UnusedRecord] = {}  # those that had other files at this or an earlier recovery
     emptied: Set[VolumeKey] = frozenset()  # those of `select_intact` that have no files
 
     @cached_property
     def offers(self) -> Mapping[str, Offer]:
         """The best backup of each mount."""
         return choose_offers(self.holdings.values())
+
+    @cached_property
+    def unused_backups(self) -> Sequence[UnusedBackup]:
+        """The backups that recoveries have left unused; for each mount the oldest first."""
+        return list(find_unused(self.unused, self.holdings.values()))
 
     @cached_property
     def missing_mounts(self) -> Set[str]:

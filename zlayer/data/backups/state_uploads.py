@@ -79,6 +79,7 @@ class StateUploads:
             tables.volumes,
             tables.lineage,
             tables.state_delays,
+            tables.unused_backups,
         )
         self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next four
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
@@ -214,8 +215,11 @@ class StateUploads:
         return await self._images[0].list_stored_needed()
 
     def _list_urgent(self) -> object:
-        """Return what must reach the targets at once. A recovery must not bring back a revoked credential."""
-        return self._list_homes(), [set(self._cache.snapshot(table, partial=True)) for table in self._access]
+        """Return what must reach the targets at once. A recovery must not bring back a revoked credential, or
+        forget a backup that an earlier recovery has left unused."""
+        access = [set(self._cache.snapshot(table, partial=True)) for table in self._access]
+        unused = {key: stored.value for key, stored in self._cache.snapshot(self._tables.unused_backups).items()}
+        return self._list_homes(), access, unused
 
     def _list_homes(self) -> object:
         """Return the nodes of the volumes that are not on this server. A recovery needs no others."""

@@ -28,8 +28,10 @@ from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.missing_data_core import describe_mount, list_folder_keys, select_mounted, waiting_scale
 from zlayer.model.storage.roles import treatment_of
+from zlayer.model.storage.unused_backups import add_skip
 from zlayer.model.storage.volumes import (
     STATE_RESTORED,
     FoundRecord,
@@ -115,6 +117,8 @@ async def adapt_state(
         await _write(
             store, await _note_found(tables, {key: folders[key] for key in found}, now), limits.batch_operations
         )
+        prepared = [key for key in found if folders[key].is_prepared]
+        await _write(store, await _note_unused(tables, prepared, lineage, now), limits.batch_operations)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
@@ -141,7 +145,7 @@ async def adapt_state(
         workers=tuple(name for role, name in other_nodes if role == "worker"),
         has_foreign_folders=is_foreign,
         moved_target=moved_target,
-        with_other_files=tuple(describe_mount(key) for key in found if folders[key].is_prepared),
+        with_other_files=tuple(map(describe_mount, prepared)),
     )
 
 
@@ -283,6 +287,12 @@ async def _note_found(tables: Tables, folders: Mapping[VolumeKey, FolderFacts], 
         record = FoundRecord(at=now, has_files=folder.has_files, placeholder_bytes=folder.placeholder_bytes)
         writes.append(tables.volume_found.op_put(key, record))
     return writes
+
+
+async def _note_unused(tables: Tables, keys: Sequence[VolumeKey], lineage: Lineage, now: float) -> list[Operation]:
+    """Add this recovery to the records of the folders that it passes over."""
+    unused = tables.unused_backups
+    return [unused.op_put(key, add_skip((await unused.get(*key)).value, lineage, now)) for key in keys]
 
 
 async def _mark_missing(

@@ -20,6 +20,7 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.ids import NodeId
 from zlayer.model.records import ScaleRecord
+from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import (
     is_unconverted,
@@ -83,6 +84,17 @@ class MissingData:
             for key in kept:
                 changes.unmark(key)
                 changes.note_found(key)
+            if await changes.commit():
+                return
+        raise conflict_error(f"a volume of {deployment}")
+
+    async def settle_unused(self, deployment: str, keys: Collection[VolumeKey], restored: DataBackup | None) -> None:
+        """End the warnings of unused backups, as far as the `restored` data answers them. None: they are given up."""
+        for _ in range(MAX_TRIES):
+            changes = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
+            for key in keys:
+                changes.forget_found(key)
+                changes.settle_unused(key, restored)
             if await changes.commit():
                 return
         raise conflict_error(f"a volume of {deployment}")
