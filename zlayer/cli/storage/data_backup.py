@@ -340,6 +340,8 @@ def _print_replaced(name: str, restored: DataRestored, data: str) -> None:
     click.echo(f"{name} has the data {data} after {restored.took_s:.0f} s")
     if restored.unchanged_volumes:
         click.echo(f"unchanged, because the backup has no files of them: {', '.join(restored.unchanged_volumes)}")
+    if restored.spared:
+        click.echo(f"unchanged, because this fills only what the recovery had skipped: {', '.join(restored.spared)}")
     if restored.filled_folders:
         click.echo(f"host folders that got its files: {', '.join(restored.filled_folders)}")
     if restored.former_files:

@@ -94,9 +94,12 @@ def _print_plan(plan: RecoveryPlan) -> None:
 
 
 def _print_kept(plan: RecoveryPlan) -> None:
-    for kept in plan.kept:
-        text = f"{kept.name} {kept.state}, so {kept.origin} was not restored into it"
-        click.echo(f"warning: {printable(text)}\n  to restore it: {printable(kept.command)}", err=True)
+    """Print each command once: a second run would restore the whole backup."""
+    for command in dict.fromkeys(kept.command for kept in plan.kept):
+        for kept in (one for one in plan.kept if one.command == command):
+            text = f"{kept.name} {kept.state}, so {kept.origin} was not restored into it"
+            click.echo(f"warning: {printable(text)}", err=True)
+        click.echo(f"  to restore it: {printable(command)}", err=True)
 
 
 def _do_step(

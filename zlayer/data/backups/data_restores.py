@@ -179,7 +179,9 @@ class DataRestores:
             await restore.spare_intact_replicas()
         return await self.complete(restore.run(overwrites_folders=overwrites_folders))
 
-    async def restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
+    async def restore_from(
+        self, deployment: str, service: str, request: DataRestoreRequest, spared: Collection[str] = ()
+    ) -> DataRestored:
         """Replace the data of a service by a backup of `request.source`, which need not be deployed any more. A
         database keeps its own login. Raises as `restore`, and ForbiddenError for a preview."""
         spec = self.find_service(deployment, service)
@@ -187,7 +189,7 @@ class DataRestores:
         other, _, name = request.source.partition("/")
         backup = self._find_backup(other, name, request.backup)
         source = await self._loads.read_spec(backup)
-        restore = InPlaceRestore(self.parts, deployment, spec, backup, request.replica, source)
+        restore = InPlaceRestore(self.parts, deployment, spec, backup, request.replica, source, spared=spared)
         return await self.complete(restore.run(overwrites_folders=request.overwrites_folders))
 
     async def load(

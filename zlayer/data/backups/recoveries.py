@@ -79,7 +79,9 @@ class Recoveries:
         if actions.only_starts:
             return await self._start(facts, service, actions.spared)
         restored = await self._restore_source(deployment, service, request, actions)
-        return self._with_earlier_data(msgspec.structs.replace(restored, outcome="restored"), service)
+        spared = sorted(describe_mount((deployment, mount)) for mount in actions.unskipped)
+        restored = msgspec.structs.replace(restored, outcome="restored", spared=tuple(spared))
+        return self._with_earlier_data(restored, service)
 
     async def _collect_facts(self, deployment: str, service: str, request: DataRestoreRequest) -> DataFacts:
         """For a service without its data, ask the nodes and the targets first."""
@@ -119,7 +121,7 @@ class Recoveries:
         if isinstance(source, DataBackup) and source.service != service:
             request = msgspec.structs.replace(request, source=f"{source.deployment}/{source.service}", backup=source.id)
         if request.source:
-            return await self._restores.restore_from(deployment, service, request)
+            return await self._restores.restore_from(deployment, service, request, actions.unskipped)
         if at := (source if isinstance(source, Covering) else request.at):
             return await self._moments.restore(deployment, service, at, request)
         return await self._restores.restore(
@@ -130,7 +132,7 @@ class Recoveries:
             replica=request.replica,
             overwrites_folders=request.overwrites_folders,
             is_chosen=is_open(request),
-            spared=actions.spared,
+            spared={*actions.spared, *actions.unskipped},
         )
 
     async def _start(self, facts: DataFacts, service: str, spared: Set[str]) -> DataRestored:

@@ -24,7 +24,7 @@ from zlayer.data.backups.unused_core import UnusedBackup, find_unused
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup, DataRestoreRequest
-from zlayer.model.storage.host_folders import SLASH
+from zlayer.model.storage.host_folders import SLASH, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RestoreChoice
 from zlayer.model.storage.unused_backups import UnusedRecord
@@ -78,6 +78,7 @@ class RestoreActions(NamedTuple):
     only_starts: bool = False
     source: Source | None = None  # None: what the request names
     spared: Set[str] = frozenset()  # the mounts that `source` must leave alone
+    unskipped: Set[str] = frozenset()  # the same for an unused backup, which fills only what a recovery has skipped
 
 
 def is_open(request: DataRestoreRequest) -> bool:
@@ -89,12 +90,15 @@ def plan_restore(facts: DataFacts, service: str, request: DataRestoreRequest) ->
     """Return the actions for a request. `facts.holdings` must have the service."""
     own = facts.holdings[service]
     if service not in facts.waiting or own.spec is None:
-        return _plan_for_running(facts, service, request) if is_open(request) else RestoreActions()
+        if is_open(request):
+            return _plan_for_running(facts, service, request)
+        return RestoreActions(unskipped=_select_unskipped(facts, service, request))
     if request.is_beside or request.replica:
         return RestoreActions(source=choose_own_source(own) if is_open(request) else None)
     if refusal := _find_deviation(facts, own.spec, request.planned):
         return RestoreActions(refusal=refusal)
-    return _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
+    actions = _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
+    return actions._replace(unskipped=_select_unskipped(facts, service, request))
 
 
 def describe_choice(facts: DataFacts, service: str) -> RestoreChoice:
@@ -125,6 +129,21 @@ def list_unfilled(facts: DataFacts, spec: Service) -> Sequence[VolumeKey]:
         # A moment or an old dump lists no volumes. The service's own restore has taken all that it has
         if offer.names(key) or (offer.spec.name != spec.name and offer.may_have(key))
     ]
+
+
+def _select_unskipped(facts: DataFacts, service: str, request: DataRestoreRequest) -> Set[str]:
+    """If the request is the advice for a backup that a recovery has left unused, return the service's other mounts with
+    data. They may have got a newer backup, or new files. A database's backup is only restored whole."""
+    spec = facts.holdings[service].spec
+    skipped = {
+        key[1]
+        for key, _, offer in facts.unused_backups
+        if (offer.id, offer.spec.name) == (request.backup, service) and not offer.is_database
+        if is_host_folder(key) == request.overwrites_folders
+    }
+    if spec is None or request.is_beside or not skipped:
+        return set()
+    return list_written(spec).keys() - skipped - facts.missing_mounts
 
 
 def _plan_for_running(facts: DataFacts, service: str, request: DataRestoreRequest) -> RestoreActions:

@@ -315,6 +315,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     unchanged_volumes: tuple[str, ...] = ()  # DEPLOYMENT/NAME of the service's volumes that the backup does not contain
     filled_folders: tuple[str, ...] = ()  # paths of the host folders that got files
     unchanged_folders: tuple[str, ...] = ()  # unfilled host folders; with --beside, the folders that did not fit
+    spared: tuple[str, ...] = ()  # such as "volume shop/data": left alone, because a recovery had skipped only others
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
