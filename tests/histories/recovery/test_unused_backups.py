@@ -12,7 +12,10 @@ from histories.recovery.story import CATCH_UP_S, DAY_S, Story, read_rows, restor
 from histories.recovery.test_missing_data import lose_server
 from histories.recovery.test_new_machine import UPLOADS, recover_state
 from histories.recovery.test_recovery import play
-from histories.simulated_server import DATA
+from histories.simulated_nodes import Folder
+from histories.simulated_server import DATA, CommandFailedError
+
+UNREADABLE_FORMAT = 9  # the database exits on such files
 
 
 def list_advice(site: Site) -> list[tuple[str, str]]:
@@ -78,5 +81,20 @@ def test_a_restore_of_the_state_on_the_same_machine_causes_no_warning() -> None:
     async def steps(story: Story) -> None:
         await story.older_state()
         assert not list_advice(story.site)
+
+    play(steps, app=("uploads",))
+
+
+def test_a_service_that_does_not_run_with_its_kept_files_fails_the_recovery() -> None:
+    async def steps(story: Story) -> None:
+        machine = story.new_machine(is_prepared=False)
+        machine.folders[DATA, ""] = Folder(rows={COPIED_ROW}, system_id=1, format=UNREADABLE_FORMAT)
+        await story.site.stop()
+        site = await story.restore_state(machine)
+        with pytest.raises(CommandFailedError, match=r"(?s)shop/db has .*but is not ready.*to restore it: ") as failed:
+            await restore_all(site)
+        assert "shop/uploads runs with" in str(failed.value)
+        await site.control.run("stop shop/db")
+        assert "keeps its files" in await restore_all(site)
 
     play(steps, app=("uploads",))

@@ -3,7 +3,7 @@
 import contextlib
 import itertools
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 
 import click
@@ -53,6 +53,7 @@ def restore_all(client: ApiClient) -> bool:
         except (ApiError, ConflictError) as exc:
             failed.append(step)
             click.echo(f"{name}: {exc}", err=True)
+    started |= dict.fromkeys(_list_unplanned(client, plan), PRESENT_FILES)
     are_ready, started_at = not failed, time.monotonic()
     for name, data in started.items():  # only now: a service may need one that was restored after it
         if problem := _wait_until_ready(client, name, started_at):
@@ -91,6 +92,16 @@ def _print_plan(plan: RecoveryPlan) -> None:
     for step in plan.steps:
         if step.action == "restore" and step.problem:
             click.echo(printable(f"plan: {step.problem}. The service stays stopped"), err=True)
+
+
+def _list_unplanned(client: ApiClient, plan: RecoveryPlan) -> Iterator[str]:
+    """Yield the services that need no step, and should run with the files that the recovery has found."""
+    planned = {f"{step.deployment}/{step.service}" for step in plan.steps}
+    for name in sorted({name for kept in plan.kept for name in kept.services} - planned):
+        deployment, _, service = name.partition("/")
+        state = client.get(deployment_path(deployment, "/status"), DeploymentProgress)
+        if any(one.name == service and one.desired_replicas for one in state.services):
+            yield name
 
 
 def _print_kept(plan: RecoveryPlan) -> None:

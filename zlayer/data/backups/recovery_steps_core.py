@@ -50,13 +50,13 @@ def list_kept(facts: DataFacts) -> Iterator[KeptVolume]:
         offer = choose_earlier(key, Skip(at=found.at, writer=writer), holdings)
         if offer is not None and (found.has_files or _has_files(offer, key, found)):
             named.add((key, describe_offer(facts.deployment, offer)))
-            yield _describe_kept(facts.deployment, key, offer, KEEPS_FILES if found.has_files else "stays empty")
+            yield _describe_kept(facts, key, offer, KEEPS_FILES if found.has_files else "stays empty")
     for key, skip, offer in facts.unused_backups:
         is_planned = key in facts.missing and facts.offers.get(key[1]) == offer
         if not is_planned and (key, describe_offer(facts.deployment, offer)) not in named:
             named.add((key, describe_offer(facts.deployment, offer)))
             state = KEEPS_FILES if skip.writer == writer else "had other files at an earlier recovery"
-            yield _describe_kept(facts.deployment, key, offer, state)
+            yield _describe_kept(facts, key, offer, state)
 
 
 def separate_shared(
@@ -70,7 +70,7 @@ def separate_shared(
         makers = [name for other, name in filled.items() if path.is_relative_to(folder_path(other))]
         if makers and key not in filled and key[1] in facts.offers:
             state = f"gets its files with {makers[0]}"
-            kept[describe_mount(key)] = _describe_kept(step.deployment, key, facts.offers[key[1]], state)
+            kept[describe_mount(key)] = _describe_kept(facts, key, facts.offers[key[1]], state)
     volumes = tuple(volume for volume in step.volumes if volume.name not in kept)
     return msgspec.structs.replace(step, volumes=volumes), list(kept.values())
 
@@ -87,10 +87,14 @@ def _has_files(offer: Offer, key: VolumeKey, found: FoundRecord) -> bool:
     return any(has_more_than(part.read_bytes, found.placeholder_bytes) for part in parts)
 
 
-def _describe_kept(deployment: str, key: VolumeKey, offer: Offer, state: str) -> KeptVolume:
+def _describe_kept(facts: DataFacts, key: VolumeKey, offer: Offer, state: str) -> KeptVolume:
+    deployment = facts.deployment
+    specs = (holdings.spec for holdings in facts.holdings.values() if holdings.spec is not None)
+    users = (spec.name for spec in specs if spec.rtype == "service" and select_mounted(spec, [key]))
     return KeptVolume(
         name=describe_mount(key),
         state=state,
         origin=describe_offer(deployment, offer),
         command=advise_replacing(deployment, key, offer),
+        services=tuple(f"{deployment}/{name}" for name in users),
     )
