@@ -98,3 +98,17 @@ def test_a_service_that_does_not_run_with_its_kept_files_fails_the_recovery() ->
         assert "keeps its files" in await restore_all(site)
 
     play(steps, app=("uploads",))
+
+
+def test_the_advice_says_how_long_the_present_files_are_kept() -> None:
+    async def steps(story: Story) -> None:
+        site = await recover_state(story, dict.fromkeys((DATA, UPLOADS), COPIED))
+        printed = (await restore_all(site)).splitlines()
+        listed = [f"{one.summary}: {one.cause}" for one in site.control.problems.list().problems]
+        for lines in (printed, listed):
+            (expiring,) = (line for line in lines if "deleted after 7 days" in line)
+            (lasting,) = (line for line in lines if ".zlayer-former-ID" in line)
+            assert "volume shop/data" in expiring
+            assert "bind mount" in lasting
+
+    play(steps, app=("uploads",))

@@ -108,7 +108,7 @@ def _print_kept(plan: RecoveryPlan) -> None:
     """Print each command once: a second run would restore the whole backup."""
     for command in dict.fromkeys(kept.command for kept in plan.kept):
         for kept in (one for one in plan.kept if one.command == command):
-            text = f"{kept.name} {kept.state}, so {kept.origin} was not restored into it"
+            text = f"{kept.name} {kept.state}, so {kept.origin} was not restored into it. {kept.note}"
             click.echo(f"warning: {printable(text)}", err=True)
         click.echo(f"  to restore it: {printable(command)}", err=True)
 

@@ -7,7 +7,7 @@ import msgspec
 
 from zlayer.data.backups.recovery_plan_core import Offer, describe_offer, list_parts, list_written
 from zlayer.data.backups.restore_actions_core import RECOVER, DataFacts, plan_restore
-from zlayer.data.backups.restore_choice_core import advise_replacing
+from zlayer.data.backups.restore_choice_core import advise_replacing, describe_replaced
 from zlayer.data.backups.unused_core import choose_earlier
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, has_more_than, select_mounted
@@ -96,5 +96,6 @@ def _describe_kept(facts: DataFacts, key: VolumeKey, offer: Offer, state: str) -
         state=state,
         origin=describe_offer(deployment, offer),
         command=advise_replacing(deployment, key, offer),
+        note=describe_replaced(key),
         services=tuple(f"{deployment}/{name}" for name in users),
     )

@@ -19,7 +19,7 @@ from zlayer.data.backups.recovery_plan_core import (
     list_written,
     name_mount,
 )
-from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume
+from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume, describe_replaced
 from zlayer.data.backups.unused_core import UnusedBackup, find_unused
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
@@ -216,7 +216,8 @@ def _find_deviation(facts: DataFacts, spec: Service, planned: Mapping[str, str])
         if key in facts.found:
             command = advise_replacing(facts.deployment, key, offer)
             fix = f"to keep them, repeat this; to restore the backup: {command}"
-            return ConflictError(what, why=f"{volume} has got files since the plan was made", fix=fix)
+            why = f"{volume} has got files since the plan was made. {describe_replaced(key)}"
+            return ConflictError(what, why=why, fix=fix)
         if offer.id != planned[volume]:
             why = f"{volume} would get {describe_offer(facts.deployment, offer)}, which the plan does not name"
             return ConflictError(what, why=why, fix="repeat this")

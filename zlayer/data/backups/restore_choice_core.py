@@ -26,8 +26,9 @@ from zlayer.data.backups.recovery_plan_core import (
     list_written,
 )
 from zlayer.model.storage.data import DataBackup
+from zlayer.model.storage.deletion_core import KEPT_S
 from zlayer.model.storage.generations import UNSTAMPED
-from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.host_folders import FORMER_FILES, is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount
 from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.recovery_plans import RestoreChoice, VolumeSource
@@ -100,6 +101,13 @@ def advise_replacing(deployment: str, key: VolumeKey, offer: Offer) -> str:
     """Return the command that restores an offer into a volume or bind mount that has files."""
     command = advise_offer(deployment, offer)
     return f"{command} --overwrite-folders" if is_host_folder(key) else command
+
+
+def describe_replaced(key: VolumeKey) -> str:
+    """Return what the command of `advise_replacing` does with the present files."""
+    if is_host_folder(key):
+        return f"The restore moves the files that it replaces to {FORMER_FILES}ID in that folder"
+    return f"The restore moves all present files to a former copy, which is deleted after {KEPT_S / 86400:g} days"
 
 
 def _choose_offers(

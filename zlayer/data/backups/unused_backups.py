@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from zlayer.control.problems.kinds_core import Problem
 from zlayer.data.backups.recovery_plan_core import describe_offer
-from zlayer.data.backups.restore_choice_core import advise_replacing
+from zlayer.data.backups.restore_choice_core import advise_replacing, describe_replaced
 from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.backups.unused_core import UnusedBackup
 from zlayer.data.volumes.lost_data import MissingData
@@ -57,7 +57,7 @@ def _describe_problem(deployment: str, unused: UnusedBackup) -> Problem:
         kind="unused-backup",
         subject=volume_name(key),
         summary=f"{describe_mount(key)} has not got the data of {describe_offer(deployment, offer)}",
-        cause="it had other files at a recovery, which overwrites none",
+        cause=f"it had other files at a recovery. {describe_replaced(key)}",
         command=f"{advise_replacing(deployment, key, offer)}; to give that data up: {give_up}",
         deployment=deployment,
     )

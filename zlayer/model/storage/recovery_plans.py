@@ -33,6 +33,7 @@ class KeptVolume(msgspec.Struct, frozen=True, kw_only=True):
     state: str  # completes the name, such as "keeps its files"
     origin: str  # the unused backup, as in `PlannedVolume`
     command: str  # restores that backup
+    note: str = ""  # what the command does with the present files
     services: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of those that mount it, except jobs
 
 
