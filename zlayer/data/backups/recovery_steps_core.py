@@ -5,15 +5,17 @@ from pathlib import PurePosixPath
 
 import msgspec
 
-from zlayer.data.backups.recovery_core import Holdings, Source, stored_part
-from zlayer.data.backups.recovery_plan_core import Offer, choose_offers, describe_offer, list_parts, list_written
+from zlayer.data.backups.recovery_plan_core import Offer, describe_offer, list_parts, list_written
 from zlayer.data.backups.restore_actions_core import RECOVER, DataFacts, plan_restore
-from zlayer.data.backups.restore_choice_core import advise_replacing
-from zlayer.model.storage.data import DataBackup
+from zlayer.data.backups.restore_choice_core import advise_replacing, describe_replaced
+from zlayer.data.backups.unused_core import choose_earlier
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, has_more_than, select_mounted
 from zlayer.model.storage.recovery_plans import KeptVolume, RecoveryStep
+from zlayer.model.storage.unused_backups import Skip
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey
+
+KEEPS_FILES = "keeps its files"
 
 
 def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[RecoveryStep]:
@@ -38,13 +40,23 @@ def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[R
 
 
 def list_kept(facts: DataFacts) -> Iterator[KeptVolume]:
-    """Yield the mounts that keep what the recovery has found in them, although a backup has data of them."""
+    """Yield the mounts that keep what a recovery has found in them, although a backup has data of them."""
+    if not facts.holdings:
+        return
+    holdings = facts.holdings.values()
+    writer = next(iter(holdings)).lineage.writer
+    named: set[tuple[VolumeKey, str]] = set()
     for key, found in sorted(facts.found.items()):
-        # The new server backs up the found files, too
-        earlier = (_select_before(holdings, found) for holdings in facts.holdings.values())
-        offer = choose_offers(earlier).get(key[1])
-        if offer is not None and offer.may_have(key) and (found.has_files or _has_files(offer, key, found)):
-            yield _describe_kept(facts.deployment, key, offer, "keeps its files" if found.has_files else "stays empty")
+        offer = choose_earlier(key, Skip(at=found.at, writer=writer), holdings)
+        if offer is not None and (found.has_files or _has_files(offer, key, found)):
+            named.add((key, describe_offer(facts.deployment, offer)))
+            yield _describe_kept(facts, key, offer, KEEPS_FILES if found.has_files else "stays empty")
+    for key, skip, offer in facts.unused_backups:
+        is_planned = key in facts.missing and facts.offers.get(key[1]) == offer
+        if not is_planned and (key, describe_offer(facts.deployment, offer)) not in named:
+            named.add((key, describe_offer(facts.deployment, offer)))
+            state = KEEPS_FILES if skip.writer == writer else "had other files at an earlier recovery"
+            yield _describe_kept(facts, key, offer, state)
 
 
 def separate_shared(
@@ -58,7 +70,7 @@ def separate_shared(
         makers = [name for other, name in filled.items() if path.is_relative_to(folder_path(other))]
         if makers and key not in filled and key[1] in facts.offers:
             state = f"gets its files with {makers[0]}"
-            kept[describe_mount(key)] = _describe_kept(step.deployment, key, facts.offers[key[1]], state)
+            kept[describe_mount(key)] = _describe_kept(facts, key, facts.offers[key[1]], state)
     volumes = tuple(volume for volume in step.volumes if volume.name not in kept)
     return msgspec.structs.replace(step, volumes=volumes), list(kept.values())
 
@@ -69,25 +81,21 @@ def list_restored_folders(step: RecoveryStep, facts: DataFacts) -> Sequence[Volu
     return sorted(key for key in facts.missing if is_host_folder(key) and describe_mount(key) in names)
 
 
-def _select_before(holdings: Holdings, found: FoundRecord) -> Holdings:
-    def is_earlier(source: Source) -> bool:
-        began_at = source.made_at if isinstance(source, DataBackup) else source.span.since
-        return began_at < found.at or not holdings.lineage.is_own(stored_part(source))
-
-    leftovers = [backup for backup in holdings.leftovers if is_earlier(backup)]
-    return msgspec.structs.replace(holdings.only(filter(is_earlier, holdings.sources)), leftovers=leftovers)
-
-
 def _has_files(offer: Offer, key: VolumeKey, found: FoundRecord) -> bool:
     name = list_written(offer.spec).get(key[1])
     parts = (part for part in list_parts(offer.source) if part.volume == (name, *key[2:]))
     return any(has_more_than(part.read_bytes, found.placeholder_bytes) for part in parts)
 
 
-def _describe_kept(deployment: str, key: VolumeKey, offer: Offer, state: str) -> KeptVolume:
+def _describe_kept(facts: DataFacts, key: VolumeKey, offer: Offer, state: str) -> KeptVolume:
+    deployment = facts.deployment
+    specs = (holdings.spec for holdings in facts.holdings.values() if holdings.spec is not None)
+    users = (spec.name for spec in specs if spec.rtype == "service" and select_mounted(spec, [key]))
     return KeptVolume(
         name=describe_mount(key),
         state=state,
         origin=describe_offer(deployment, offer),
         command=advise_replacing(deployment, key, offer),
+        note=describe_replaced(key),
+        services=tuple(f"{deployment}/{name}" for name in users),
     )

@@ -19,13 +19,15 @@ from zlayer.data.backups.recovery_plan_core import (
     list_written,
     name_mount,
 )
-from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume
+from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume, describe_replaced
+from zlayer.data.backups.unused_core import UnusedBackup, find_unused
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup, DataRestoreRequest
-from zlayer.model.storage.host_folders import SLASH
+from zlayer.model.storage.host_folders import SLASH, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RestoreChoice
+from zlayer.model.storage.unused_backups import UnusedRecord
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey, has_replica
 
 RECOVER = DataRestoreRequest(is_beside=False)  # what `zlayer restore --all` asks for each service
@@ -41,12 +43,18 @@ class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     recorded: Set[VolumeKey]  # the volumes that exist
     missing: Set[VolumeKey]  # those that are marked
     found: Mapping[VolumeKey, FoundRecord] = {}  # those without a mark that the recovery has left as they were
+    unused: Mapping[VolumeKey, UnusedRecord] = {}  # those that had other files at this or an earlier recovery
     emptied: Set[VolumeKey] = frozenset()  # those of `select_intact` that have no files
 
     @cached_property
     def offers(self) -> Mapping[str, Offer]:
         """The best backup of each mount."""
         return choose_offers(self.holdings.values())
+
+    @cached_property
+    def unused_backups(self) -> Sequence[UnusedBackup]:
+        """The backups that recoveries have left unused; for each mount the oldest first."""
+        return list(find_unused(self.unused, self.holdings.values()))
 
     @cached_property
     def missing_mounts(self) -> Set[str]:
@@ -70,6 +78,7 @@ class RestoreActions(NamedTuple):
     only_starts: bool = False
     source: Source | None = None  # None: what the request names
     spared: Set[str] = frozenset()  # the mounts that `source` must leave alone
+    unskipped: Set[str] = frozenset()  # the same for an unused backup, which fills only what a recovery has skipped
 
 
 def is_open(request: DataRestoreRequest) -> bool:
@@ -81,12 +90,15 @@ def plan_restore(facts: DataFacts, service: str, request: DataRestoreRequest) ->
     """Return the actions for a request. `facts.holdings` must have the service."""
     own = facts.holdings[service]
     if service not in facts.waiting or own.spec is None:
-        return _plan_for_running(facts, service, request) if is_open(request) else RestoreActions()
+        if is_open(request):
+            return _plan_for_running(facts, service, request)
+        return RestoreActions(unskipped=_select_unskipped(facts, service, request))
     if request.is_beside or request.replica:
         return RestoreActions(source=choose_own_source(own) if is_open(request) else None)
     if refusal := _find_deviation(facts, own.spec, request.planned):
         return RestoreActions(refusal=refusal)
-    return _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
+    actions = _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
+    return actions._replace(unskipped=_select_unskipped(facts, service, request))
 
 
 def describe_choice(facts: DataFacts, service: str) -> RestoreChoice:
@@ -117,6 +129,21 @@ def list_unfilled(facts: DataFacts, spec: Service) -> Sequence[VolumeKey]:
         # A moment or an old dump lists no volumes. The service's own restore has taken all that it has
         if offer.names(key) or (offer.spec.name != spec.name and offer.may_have(key))
     ]
+
+
+def _select_unskipped(facts: DataFacts, service: str, request: DataRestoreRequest) -> Set[str]:
+    """If the request is the advice for a backup that a recovery has left unused, return the service's other mounts with
+    data. They may have got a newer backup, or new files. A database's backup is only restored whole."""
+    spec = facts.holdings[service].spec
+    skipped = {
+        key[1]
+        for key, _, offer in facts.unused_backups
+        if (offer.id, offer.spec.name) == (request.backup, service) and not offer.is_database
+        if is_host_folder(key) == request.overwrites_folders
+    }
+    if spec is None or request.is_beside or not skipped:
+        return set()
+    return list_written(spec).keys() - skipped - facts.missing_mounts
 
 
 def _plan_for_running(facts: DataFacts, service: str, request: DataRestoreRequest) -> RestoreActions:
@@ -189,7 +216,8 @@ def _find_deviation(facts: DataFacts, spec: Service, planned: Mapping[str, str])
         if key in facts.found:
             command = advise_replacing(facts.deployment, key, offer)
             fix = f"to keep them, repeat this; to restore the backup: {command}"
-            return ConflictError(what, why=f"{volume} has got files since the plan was made", fix=fix)
+            why = f"{volume} has got files since the plan was made. {describe_replaced(key)}"
+            return ConflictError(what, why=why, fix=fix)
         if offer.id != planned[volume]:
             why = f"{volume} would get {describe_offer(facts.deployment, offer)}, which the plan does not name"
             return ConflictError(what, why=why, fix="repeat this")
