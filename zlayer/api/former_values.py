@@ -1,11 +1,11 @@
-"""Compares the values of a deploy with former ones, for which it opens secrets. No result has a value.
+"""Compares the values of a deploy with former ones, for which it opens secrets. No answer has a value.
 
 Only a sender's new value of an inserted name takes the place of a stored one, so that a colleague's old `.env` does not
 bring a leaked key back.
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from zlayer.api.deps import ServerDeps
@@ -14,6 +14,7 @@ from zlayer.control.secrets.variable_state_core import VariableState
 from zlayer.model.deployment import Deployment
 from zlayer.model.origins import Origins
 from zlayer.model.security.insertions import list_pieces
+from zlayer.model.security.secrets import SecretRecord
 from zlayer.model.security.variables import VariableOwner
 
 MAX_FORMER = 32  # hashes in a variable's record
@@ -21,18 +22,53 @@ MAX_FORMER = 32  # hashes in a variable's record
 _Values = Mapping[str, Mapping[int, bytes]]  # by secret and version
 
 
-async def hash_former_values(deps: ServerDeps, state: VariableState, name: str) -> tuple[str, ...]:
-    """Return `StoredVariable.former` with all values that senders have given a name, as far as they are kept."""
+async def hash_former_values(
+    deps: ServerDeps, state: VariableState, name: str, changed: Mapping[str, str] | None = None
+) -> tuple[str, ...]:
+    """Return `StoredVariable.former` with all values that senders have given a name, as far as they are kept.
+
+    `changed`: the new values of secrets. The last sender's text is no new value with one of these inside, either.
+    """
     secret = state.owner.name_secret(name)
     record = state.secrets.get(secret)
     known = record.variable.former if record is not None and record.variable is not None else ()
+    values = await list_former_values(deps, state, name)
+    for spec in state.specs if changed else ():
+        values += await read_given(deps, spec, state.uses.get(name, ()), name, state.secrets, changed or {})
+    return tuple(dict.fromkeys((*known, *(hash_value(secret, value) for value in values))))[-MAX_FORMER:]
+
+
+async def list_former_values(deps: ServerDeps, state: VariableState, name: str) -> list[str]:
+    """Return the kept values of a name: those of senders, and those of its own secrets."""
     uses = [*state.former_uses.get(name, ()), *state.uses.get(name, ())]
     kept = await _read_secrets(deps, uses, name)
     own = {part.secret for use in uses for part in use.find_parts(name) if part.is_given and part.secret}
     values = [value.decode(errors="replace") for one in sorted(own) for value in kept[one].values()]
     for use in uses:
         values += list_given_values([use], name, partial(_read_version, kept, use.service.secrets))
-    return tuple(dict.fromkeys((*known, *(hash_value(secret, value) for value in values))))[-MAX_FORMER:]
+    return values
+
+
+async def read_given(
+    deps: ServerDeps,
+    spec: Deployment,
+    uses: Sequence[Use],
+    name: str,
+    secrets: Mapping[str, SecretRecord],
+    sent: Mapping[str, str],
+) -> list[str]:
+    """Return the values that a deploy gives a name. `sent`: the values of the secrets that it stores."""
+    found = await _read_secrets(deps, uses, name)
+    # Admission refuses a secret without a grant only later
+    kept = {one: found[one] for one in found if one in secrets and secrets[one].lets_use(spec.key, spec.grantee)}
+    versions = {one: secrets[one].version for one in kept} | dict.fromkeys(sent, 0)
+    kept |= {one: {0: value.encode()} for one, value in sent.items()}
+    return [value for value in list_given_values(uses, name, partial(_read_version, kept, versions)) if value]
+
+
+async def read_secret(deps: ServerDeps, secret: str, version: int) -> str:
+    """Return one version of a secret; empty if it is not kept."""
+    return (await deps.secrets.read_values(secret)).get(version, b"").decode(errors="replace")
 
 
 async def has_value(deps: ServerDeps, state: VariableState, name: str, value: str) -> bool:
@@ -52,18 +88,12 @@ async def find_overridden(
     recorded = origins.insertions if origins is not None else None
     if recorded is None:
         recorded = recall_insertions(record.spec if record is not None else None, secrets)
-    versions = {name: secret.version for name, secret in secrets.items()}
     overridden = []
     for name, uses in list_uses(spec, recorded).items():
         stored = secrets.get(owner.name_secret(name))
         if stored is None or stored.variable is None or not stored.variable.is_set:
             continue
-        found = await _read_secrets(deps, uses, name)
-        # Admission refuses a secret without a grant only later
-        kept = {one: found[one] for one in found if one in secrets and secrets[one].lets_use(spec.key, spec.grantee)}
-        kept |= {one: {0: value.encode()} for one, value in sent.items()}
-        read = partial(_read_version, kept, versions | dict.fromkeys(sent, 0))
-        given = {hash_value(stored.name, value) for value in list_given_values(uses, name, read) if value}
+        given = {hash_value(stored.name, value) for value in await read_given(deps, spec, uses, name, secrets, sent)}
         own = (await deps.secrets.read_values(stored.name)).values()
         if given.difference(stored.variable.former, (hash_value(stored.name, one.decode()) for one in own)):
             overridden.append(name)

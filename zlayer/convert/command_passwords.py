@@ -6,14 +6,15 @@ import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
-from zlayer.convert.script_passwords import find_passwords, with_variables
+from zlayer.convert.script_passwords import find_known, find_passwords, with_variables
 from zlayer.convert.service_draft import ServiceDraft
 
 # These images have `sh`, and an entrypoint that prepares the data and leaves root only if it gets the server's command
 _OFFICIAL = re.compile(
     r"(?:docker\.io/)?(?:(?:library/)?(?:redis|postgres|mysql|mariadb|mongo)|valkey/valkey)(?:[:@].*)?"
 )
-_ENTRYPOINT = "docker-entrypoint.sh"
+_NAMED_ALIKE = re.compile(r".*/(?:redis|postgres|mysql|mariadb|mongo|valkey)(?:[:@][^/]*)?")
+ENTRYPOINT = "docker-entrypoint.sh"
 _SHELLS = ("sh", "bash", "ash", "dash")
 _SCRIPT_OPTION = re.compile(r"-[elux]*c[elux]*")
 
@@ -30,7 +31,9 @@ def move_from_commands(draft: ServiceDraft, known: Collection[str], variable_for
 
     image = draft.get("x-public-image") or draft.get("image")  # `import docker` gives images other names
     is_official = not draft.context and image is not None and _OFFICIAL.fullmatch(image.text) is not None
-    has_shell = is_official or any(_find_script(words) is not None for _, words in _list_commands(draft))
+    is_copy = not is_official and _is_copy_with_password(draft, known)
+    has_script = any(_find_script(words) is not None for _, words in _list_commands(draft))
+    has_shell = is_official or is_copy or has_script
     command, check = draft.fields.get("command", {}), _check(draft)
     entrypoint, args = command.get("entrypoint"), command.get("args", [])
     if entrypoint:
@@ -38,8 +41,12 @@ def move_from_commands(draft: ServiceDraft, known: Collection[str], variable_for
         if words != [*entrypoint, *args]:
             count = 2 if _find_script([*entrypoint, *args]) is None else len(entrypoint)
             command.update(entrypoint=words[:count], args=words[count:])
+    elif args and is_copy and entrypoint is None and _find_script(args) is None:
+        words = rewrite(args, has_shell=True, program=[ENTRYPOINT])
+        if words != args:  # the shell comes first, because a changed script may not run other programs
+            command.update(entrypoint=words[:2], args=words[2:])
     elif args:  # an unknown entrypoint may not run `sh`, or may skip its preparations for it
-        command["args"] = rewrite(args, has_shell=is_official and entrypoint is None, program=[_ENTRYPOINT])
+        command["args"] = rewrite(args, has_shell=is_official and entrypoint is None, program=[ENTRYPOINT])
     if isinstance(check.get("command"), str):
         check["command"] = with_variables(check["command"], known, variable_for)
     elif "command" in check:
@@ -51,6 +58,16 @@ def find_in_commands(draft: ServiceDraft) -> Iterator[tuple[str, str]]:
     for field, words in _list_commands(draft):
         at = _find_script(words)
         yield from ((field, value) for value in find_passwords(shlex.join(words) if at is None else words[at]))
+
+
+def _is_copy_with_password(draft: ServiceDraft, known: Collection[str]) -> bool:
+    """Return whether a command has a password, and the image has the name and the entrypoint of an official one, as
+    in a mirror. The name alone shows no shell: other makers use it, too."""
+    image, direct = draft.get("image"), draft.project.direct
+    if direct is None or draft.context or image is None or not _NAMED_ALIKE.fullmatch(image.text):
+        return False
+    has_known = any(find_known(word, known) for _, words in _list_commands(draft) for word in words)
+    return (has_known or any(find_in_commands(draft))) and list(direct.entrypoint_of(image.text)) == [ENTRYPOINT]
 
 
 def _list_commands(draft: ServiceDraft) -> Iterator[tuple[str, list[str]]]:

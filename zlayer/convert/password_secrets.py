@@ -250,10 +250,16 @@ def _report_remaining(draft: ServiceDraft, known: Mapping[str, str]) -> None:
 
 
 def _add_warning(draft: ServiceDraft, field: str) -> None:
-    if draft.project.direct is not None:  # no file gets the password
-        return
     top = field.partition(".")[0]
     key = _COMPOSE_KEYS.get(top, top)
+    if draft.project.direct is not None:  # no file gets the password, but the server shows commands
+        if top in ("command", "health"):
+            text = (
+                f"every reader sees a password in `{key}` of {draft.name}. To hide it, put it into `environment`, and "
+                "let a shell insert it: sh -c 'exec PROGRAM \"$$PASSWORD\"'"
+            )
+            draft.add_remark(draft.get(key) or draft.compose, key, text)
+        return
     how = "write $E:NAME there" if top == "image" else "docs/secrets.md shows how to use a secret"
     text = f"a password stays in services.{draft.name}.{field}: keep the file out of git, or remove it; {how}"
     draft.add_remark(draft.get(key) or draft.compose, key, text)

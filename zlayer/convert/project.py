@@ -41,6 +41,7 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     running_volumes: Collection[tuple[str, str]] = ()  # service and target of their named volumes
     running_mounts: Collection[tuple[str, str]] = ()  # the same of all their mounts
     exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
+    entrypoint_of: Callable[[str], Sequence[str]] = lambda _: ()  # returns that of an image; empty: none, or unknown
     running_files: Mapping[str, Sequence[Mapping[str, str]]] = {}  # `files` of the deployed services
     # Returns whether the content of a path may be copied into the file. It is told whether an earlier copy is deployed
     may_copy: Callable[[str, bool], bool] = lambda _path, _is_deployed: True

@@ -4,6 +4,7 @@ import contextlib
 import itertools
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from rig.cli.team import IMAGE, Sender, Server
 
 from zlayer.cli.app import deploy as deploy_command
 from zlayer.cli.secrets import variable_rollout
-from zlayer.cli.ship import image_builds
+from zlayer.cli.ship import image_builds, image_facts
 from zlayer.convert import value_origins
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.spec.reference import built_image_name
@@ -138,6 +139,7 @@ def test_a_stored_value_fills_only_the_variables_of_its_services(laptop: Sender)
     said = ship(laptop, "A=1\n", web="environment: ['K=${KEY:?}']", search="environment: ['K=${KEY:-none}']")
     assert (seen(laptop)["K"], seen(laptop, "search")) == ("elm-5512", {"K": "none"})
     assert "K of search does not get the stored value of KEY" in said
+    assert "also if that is the replaced one" in said
     for web, search in (
         ("command: ['${KEY:?}']", "environment: [A]"),
         ("environment: [A]", "environment: ['K=${KEY:?}']"),
@@ -168,7 +170,9 @@ def test_a_leaked_value_does_not_return_when_its_variable_is_renamed(laptop: Sen
     ship(laptop, LEAKED, web="environment: {MAIL_KEY: $SMTP_PASSWORD}")
     for value in ("fresh-7731", "fresh-7732"):
         env(laptop, "set", f"SMTP_PASSWORD={value}")
-    assert "zlayer env" not in env(laptop, "ls") + ship(laptop, LEAKED, web="environment: {MAIL_KEY: $SMTP_PASSWORD}")
+    assert "zlayer env" not in env(laptop, "ls")
+    said = ship(laptop, LEAKED, web="environment: {MAIL_KEY: $SMTP_PASSWORD}")
+    assert [line.split()[0] for line in said.splitlines() if "zlayer env" in line] == ["kept"]
     ship(laptop, LEAKED, web="environment: {RELAY_SECRET: 'Bearer $SMTP_PASSWORD'}")
     assert seen(laptop) == {"RELAY_SECRET": "Bearer fresh-7732"}
 
@@ -319,3 +323,96 @@ def test_a_production_file_keeps_its_settings_and_quoted_text(laptop: Sender, se
     laptop.write({"prod.env": "\n".join(lines)})
     env(laptop, "set", "--from-file", "prod.env", "--service", "web")
     assert seen(laptop) == {"DEBUG": "False", "ALLOWED_HOSTS": "shop.example.com,localhost", "K": r"a\$b", "L": "a$b"}
+
+
+NESTED = "SMTP_PASSWORD=first-0071\nMAIL_URL=smtp://shop:${SMTP_PASSWORD}@mail\n"
+
+
+@pytest.mark.parametrize("is_pasted", [True, False])
+def test_a_name_changes_inside_a_stored_value_that_was_made_of_it(laptop: Sender, is_pasted: bool) -> None:
+    ship(laptop, NESTED, web="environment: [MAIL_URL]")
+    laptop.write({"new.env": NESTED.replace("first-0071", "leaked-1182").replace("@mail", "@relay")})
+    env(laptop, "set", *(("--from-file", "new.env") if is_pasted else ("MAIL_URL=smtp://shop:first-0071@relay",)))
+    for value in ("fresh-7731", "fresh-7732"):
+        env(laptop, "set", f"SMTP_PASSWORD={value}")
+        assert seen(laptop) == {"MAIL_URL": f"smtp://shop:{value}@relay"}
+        ship(laptop, NESTED, web="environment: [MAIL_URL]")
+        assert seen(laptop) == {"MAIL_URL": f"smtp://shop:{value}@relay"}
+
+
+def test_a_stored_address_follows_the_password_of_its_database(laptop: Sender) -> None:
+    database = "image: registry.test/postgres:17, environment: [POSTGRES_PASSWORD]"
+    dotenv = "POSTGRES_PASSWORD=moss-7120\nSOURCE=postgres://shop:${POSTGRES_PASSWORD}@db/shop\n"
+    ship(laptop, dotenv, web="environment: [SOURCE]", db=database)
+    env(laptop, "set", "SOURCE=postgres://shop:moss-7120@db/shop?connect_timeout=5")
+    env(laptop, "set", "POSTGRES_PASSWORD=fern@3310")
+    assert seen(laptop) == {"SOURCE": "postgres://shop:fern%403310@db/shop?connect_timeout=5"}
+
+
+def test_a_stored_value_without_the_inner_one_is_named_and_can_be_set_with_it(laptop: Sender) -> None:
+    ship(laptop, NESTED, web="environment: [MAIL_URL]")
+    env(laptop, "set", "MAIL_URL=smtp://shop:leaked-1182@relay/first-0071")
+    said = env(laptop, "set", "SMTP_PASSWORD=fresh-7731", code=1)
+    assert f"zlayer env set {laptop.name} SMTP_PASSWORD MAIL_URL" in said
+    assert laptop.server.revision(laptop.name) == 2
+    env(laptop, "set", "SMTP_PASSWORD=fresh-7731", "MAIL_URL=smtp://shop:fresh-7731@relay")
+    assert seen(laptop) == {"MAIL_URL": "smtp://shop:fresh-7731@relay"}
+
+
+@pytest.mark.parametrize("how", ["variable", "name", "both", "rotate"])
+@pytest.mark.parametrize("service", ["web", "renamed"])
+def test_a_replaced_value_follows_its_name_to_another_secret(laptop: Sender, how: str, service: str) -> None:
+    server, dotenv = laptop.server, "APP_KEY=leaked-3304\n"
+    ship(laptop, dotenv, web="environment: {SECRET_KEY_BASE: $APP_KEY}")
+    if how == "both":
+        env(laptop, "set", "APP_KEY=leaked-3305")
+    if how == "rotate":
+        server.call(server.plane.secrets.put(f"{laptop.name}-secret-key-base", SecretRequest(text="fresh-9953")))
+        server.call(server.plane.until(lambda: server.plane.deployments.record(laptop.name).revision == 2))
+    else:
+        env(laptop, "set", f"{'APP_KEY' if how == 'name' else 'SECRET_KEY_BASE'}=fresh-9953")
+    renamed = {service: "environment: {RAILS_SECRET: $APP_KEY, HEADER_TOKEN: 'Bearer $APP_KEY'}"}
+    for _ in range(2):
+        ship(laptop, dotenv, **renamed)
+        assert seen(laptop, service) == {"RAILS_SECRET": "fresh-9953", "HEADER_TOKEN": "Bearer fresh-9953"}
+    for _ in range(2):
+        ship(laptop, "APP_KEY=newer-1064\n", **renamed)
+        assert seen(laptop, service) == {"RAILS_SECRET": "newer-1064", "HEADER_TOKEN": "Bearer newer-1064"}
+
+
+REDIS = "image: 'registry.test/redis:7', command: '--requirepass ${REDIS_AUTH:-myredissecret}'"
+
+
+def test_a_copy_of_an_official_image_gets_its_password_from_a_secret(
+    laptop: Sender, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    services = {"web": "environment: [REDIS_AUTH]", "redis": REDIS}
+    with monkeypatch.context() as patch:
+        patch.setattr(image_facts, "_inspect", lambda *_: mock.Mock(entrypoint=["docker-entrypoint.sh"], ports=[]))
+        ship(laptop, "REDIS_AUTH=leaked-2293\n", **services)
+    env(laptop, "set", "REDIS_AUTH=fresh-8842")
+    ship(laptop, "REDIS_AUTH=leaked-2293\n", **services)  # by a sender who cannot inspect the image
+    redis = laptop.server.service(laptop.name, "redis")
+    assert redis.command.words == ("sh", "-c", 'exec docker-entrypoint.sh --requirepass "$ARG_PASSWORD"')
+    assert (seen(laptop), seen(laptop, "redis")) == ({"REDIS_AUTH": "fresh-8842"}, {"ARG_PASSWORD": "fresh-8842"})
+
+
+def test_a_password_that_stays_in_a_command_is_named_and_its_change_is_protected(laptop: Sender) -> None:
+    services = {"web": "environment: [REDIS_AUTH]", "redis": REDIS}
+    assert "every reader sees a password in `command`" in ship(laptop, "REDIS_AUTH=leaked-2293\n", **services)
+    assert "then repeat this command" in env(laptop, "set", "REDIS_AUTH=fresh-8842", code=1)
+    ship(laptop, "REDIS_AUTH=fresh-8842\n", **services)
+    env(laptop, "set", "REDIS_AUTH=fresh-8842")
+    assert "stored value" not in ship(laptop, "REDIS_AUTH=fresh-8842\n", **services)
+    said = ship(laptop, "REDIS_AUTH=leaked-2293\n", code=1, **services)
+    assert f"zlayer secret rm {laptop.name}/env/REDIS_AUTH" in said
+    assert seen(laptop) == {"REDIS_AUTH": "fresh-8842"}
+    laptop.server.call(laptop.server.plane.secrets.remove(f"{laptop.name}/env/REDIS_AUTH"))
+    ship(laptop, "REDIS_AUTH=leaked-2293\n", **services)
+    assert seen(laptop) == {"REDIS_AUTH": "leaked-2293"}
+
+
+@pytest.mark.parametrize(("image", "code"), [("build: .", 0), (f"image: {IMAGE}", 1)])
+def test_a_mistyped_name_gets_the_similar_one(laptop: Sender, image: str, code: int) -> None:
+    ship(laptop, LEAKED, web=f"{image}, environment: {{{MAIL}}}")
+    assert "you mean SMTP_PASSWORD?" in env(laptop, "set", "SMTP_PASWORD=fresh-7731", code=code)

@@ -21,6 +21,7 @@ from zlayer.api.built_sites import check_new_sites
 from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
+from zlayer.api.replaced_values import keep_replaced_values
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
     find_losses,
@@ -113,15 +114,17 @@ async def check_deploy(
     if data.secret_hashes:
         secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
     sent = {secret.after.name: data.secrets[secret.after.name] for secret in staged}
+    protected = await keep_replaced_values(deps, spec, data.origins, data.secrets)
+    overridden = await find_overridden(deps, spec, data.origins, sent)
     submission = Submission(
-        secrets=staged,
+        secrets=(*staged, *protected.values()),
         origins=data.origins,
         began_at=data.began_at,
         kept_from=data.kept_from,
         edits=data.edits,
         file=name_file(data),
         consents=tuple(consents.values()),
-        overridden=await find_overridden(deps, spec, data.origins, sent),
+        overridden=tuple(name for name in overridden if name not in protected),
     )
     warnings += deps.admission.variable_warnings(spec, submission)
     warnings += await warn_of_former_hosts(deps, spec)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.former_values import has_value, hash_former_values
+from zlayer.api.outer_values import with_outer_values
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
 from zlayer.api.variable_requests_core import VariablePlan, plan_request
@@ -23,7 +25,7 @@ from zlayer.control.secrets.secrets_core import with_versions
 from zlayer.control.secrets.variable_state_core import VariableState
 from zlayer.control.secrets.variables_core import Context, list_views, with_variables
 from zlayer.errors import ForbiddenError
-from zlayer.model.security.secrets import StoredVariable
+from zlayer.model.security.secrets import StoredVariable, without_line_end
 from zlayer.model.security.variables import VariablesRequest, VariablesResult, VariablesRevision, VariableView
 from zlayer.model.storage.volumes import list_some
 from zlayer.model.workload import fingerprint
@@ -61,7 +63,10 @@ async def change_variables(
     """
     for _ in range(MAX_TRIES):
         state = deps.admission.read_variables(name, data.environment, is_changed=True)
-        plan = await asyncio.to_thread(plan_request, state, data)
+        typed = {key: without_line_end(value) if data.is_typed else value for key, value in data.values.items()}
+        shipped = [key for key, value in typed.items() if await has_value(deps, state, key, value)]
+        state = msgspec.structs.replace(state, shipped=shipped)
+        plan = await with_outer_values(deps, state, await asyncio.to_thread(plan_request, state, data))
         staged = await _stage(deps, state, plan, data)
         secrets = [secret for found in staged.values() for secret in found]
         removed = [variable for variable in staged if variable in data.remove]
@@ -83,15 +88,17 @@ async def _stage(
 ) -> Mapping[str, Sequence[StagedSecret]]:
     """Return the secrets that change, by the name of their variable."""
     staged = {}
+    changed = {choice.secret: plan.values[name] for name, choice in plan.choices.items() if name in plan.values}
+    stage = partial(_stage_secret, deps, state, changed)
     for name, choice in plan.choices.items():
         value, is_stored = plan.values.get(name), state.find_stored(name) is not None
         is_pasted = value is not None and name not in request.values
         if is_pasted and not is_stored and await has_value(deps, state, name, plan.values[name]):
             continue  # the line stays the project's, so that the next deploy may change or remove it
         changes = [(choice.secret, choice.variable), *((secret, None) for secret in choice.further)]
-        secrets = [await _stage_secret(deps, state, secret, value, variable) for secret, variable in changes]
-        if choice.reserve is not None and (any(secrets) or is_stored):
-            secrets.append(await _stage_secret(deps, state, state.owner.name_secret(name), value, choice.reserve))
+        secrets = [await stage(secret, value, variable) for secret, variable in changes]
+        if choice.reserve is not None and (any(secrets) or is_stored or choice.is_fixed):
+            secrets.append(await stage(state.owner.name_secret(name), value, choice.reserve))
         is_overridden = choice.variable is not None and any(name in spec.overridden for spec in state.specs)
         if any(secrets) or is_overridden:
             staged[name] = [secret for secret in secrets if secret is not None]
@@ -99,10 +106,16 @@ async def _stage(
 
 
 async def _stage_secret(
-    deps: ServerDeps, state: VariableState, secret: str, value: str | None, variable: StoredVariable | None
+    deps: ServerDeps,
+    state: VariableState,
+    changed: Mapping[str, str],
+    secret: str,
+    value: str | None,
+    variable: StoredVariable | None,
 ) -> StagedSecret | None:
     if variable is not None and value is not None and state.can_insert:
-        variable = msgspec.structs.replace(variable, former=await hash_former_values(deps, state, variable.name))
+        former = await hash_former_values(deps, state, variable.name, changed)
+        variable = msgspec.structs.replace(variable, former=former)
     return await deps.secrets.stage_variable(secret, value, variable, state.owner.grantee, deps.data.passwords.check)
 
 

@@ -11,11 +11,11 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
 from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.git_note import name_project
+from zlayer.cli.ship.image_facts import read_entrypoint, read_exposed_ports
 from zlayer.cli.ship.older_servers import lacks_compose_fields
 from zlayer.cli.ship.outside_files import OutsideFiles
 from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
@@ -32,14 +32,13 @@ from zlayer.cli.ship.values.missing_values import find_doubtful, refuse_new_vari
 from zlayer.cli.ship.values.values_core import without_values
 from zlayer.cli.ship.values.visible_secrets import describe_visible_secrets
 from zlayer.cli.spec.files import list_names, read_if_exists
-from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.client.api_client import ApiClient
 from zlayer.config import SpecLimits
 from zlayer.convert import Converted, Direct, Disk, Needs, convert, deployment_name, named_files, usual_files
 from zlayer.convert.project import Reader, find_project_name, read_values
 from zlayer.convert.value_sources import Git
 from zlayer.errors import InvalidError, NotFoundError, SpecError
 from zlayer.model.deployment import Service, environment_deployment
-from zlayer.model.image_api import ImageDetails, PullRequest
 from zlayer.model.origins import Origins, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.database_ports import database_port
@@ -261,7 +260,8 @@ class _ProjectReader:
             running_files={name: service.get("files") or () for name, service in running.services.items()},
             running_volumes={(name, volume["target"]) for name, volume in running.mounts if "name" in volume},
             running_mounts={(name, volume["target"]) for name, volume in running.mounts},
-            exposed_ports=partial(_read_exposed_ports, self._client),
+            exposed_ports=partial(read_exposed_ports, self._client),
+            entrypoint_of=partial(read_entrypoint, self._client, running),
             may_copy=self._may_copy,
             check_values=self._outside.check_values,
             origins=self.deployed.origins,
@@ -457,21 +457,6 @@ def _replace_compose(text: str, compose: Compose, path: Path) -> str:
             break
         end = number + 1 if line.strip() and not line.lstrip().startswith("#") else end
     return "".join((*lines[:start], _write_compose(compose), *lines[end:]))
-
-
-def _read_exposed_ports(client: ApiClient | None, image: str) -> Sequence[int]:
-    """Return the TCP ports that an image exposes; none if the node does not tell them."""
-    if client is None:
-        return ()
-    for _ in range(2):
-        with contextlib.suppress(ApiError):
-            ports = client.get("/api/v1/images/inspect", ImageDetails, reference=image).ports
-            return [int(number) for port in ports if (number := port.removesuffix("/tcp")).isdecimal()]
-        try:
-            client.raw("POST", "/api/v1/images/pull", body=PullRequest(reference=image), timeout_s=TRANSFER_TIMEOUT_S)
-        except ApiError:
-            break
-    return ()
 
 
 def _with_secret_files(converted: Converted, read: Reader) -> Converted:

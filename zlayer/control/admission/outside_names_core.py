@@ -89,7 +89,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Static": "folder include path fallback immutable former",
         "Replacement": "parts stored rotated",
         "Part": "text secret span is_unknown name sign is_set value word",
-        "Reach": "inserted_in added secrets",
+        "Reach": "inserted_in added secrets is_fixed",
         "FormerSite": "image digest path",
         "DataPlace": "engine folder by",
         "ImageSpec": "build pull_policy digest architectures",

@@ -15,7 +15,7 @@ from zlayer.convert.password_secrets import COMMAND_VARIABLE, list_secrets
 from zlayer.errors import ConflictError, InvalidError, NotServedError
 from zlayer.model.deployment import Service, env_source
 from zlayer.model.security.insertions import Part, Place, Reach, Replacement
-from zlayer.model.security.secrets import StoredVariable
+from zlayer.model.security.secrets import SecretRecord, StoredVariable
 
 _MARK = "\0"  # stands for the value
 _IN_USERINFO = rf"://[^/?#\s]*{_MARK}[^/?#\s]*@"
@@ -35,7 +35,7 @@ def choose_inserted(state: VariableState, name: str, value: str, services: Seque
     if not uses and not places:
         return None
     if fixed := [place for place in places if not place.secret]:
-        raise _refuse_places(name, map(describe_place, fixed), "which only a deploy changes")
+        return _choose_fixed(state, name, fixed)
     if needed := _list_needed_secrets(name, uses, places):
         _check_not_shared(state, name, needed, uses)
         return _choose_own(state, name, value, needed, wanted)
@@ -68,6 +68,36 @@ def choose_unrecorded(state: VariableState, name: str) -> SecretChoice | None:
                 fix="type zlayer ship once in the project's folder, and then repeat this command",
             )
     return None
+
+
+def find_left_secret(before: VariableState, after: VariableState, name: str) -> SecretRecord | None:
+    """Return the secret with an operator's newest value of a name, if a deploy no longer gives it to that name."""
+    uses = [*before.former_uses.get(name, ()), *before.uses.get(name, ())]
+    own = [before.secrets[secret] for secret in _list_own_secrets(before, name, uses)]
+    left = max(own, key=lambda secret: secret.changed_at, default=None)
+    if left is None or not left.is_rotated or left.name in _list_own_secrets(after, name, after.uses[name]):
+        return None
+    record = before.secrets.get(before.owner.name_secret(name))
+    if record is None:
+        return left
+    if record.variable is None or not before.owner.owns(record.variable):
+        return None
+    is_copy = record.variable.is_set and is_in_reserve(record.variable, before.uses)
+    return left if is_copy or record.changed_at < left.changed_at else None
+
+
+def _list_own_secrets(state: VariableState, name: str, uses: Iterable[Use]) -> list[str]:
+    secrets = {part.secret for use in uses for part in use.find_parts(name)}
+    return sorted(secret for secret in secrets if _is_owners(state, secret))
+
+
+def _choose_fixed(state: VariableState, name: str, fixed: Sequence[Place]) -> SecretChoice:
+    """A deploy must change these places. After that, the command protects a secret value against former ones."""
+    own = _list_own_secrets(state, name, state.uses.get(name, ())) if state.can_insert else []
+    if own and name in state.shipped:
+        return SecretChoice(secret=own[0], reserve=describe_variable(state, name, (), own, is_fixed=True))
+    protect = "; then repeat this command, so that no ship brings the old value back" if own else ""
+    raise _refuse_places(name, map(describe_place, fixed), "which only a deploy changes", protect)
 
 
 def _list_needed_secrets(name: str, uses: Sequence[Use], places: Sequence[Place]) -> list[str]:
@@ -130,7 +160,7 @@ def _choose_own(
     uses = state.uses.get(name, ())
     following = [use for use in uses if any(part.secret not in secrets for part in use.find_parts(name))]
     _check_entries(state, name, value, [use for use in following if not use.is_database_setting])
-    reserve = _describe_variable(state, name, wanted, secrets) if uses and state.can_insert else None
+    reserve = describe_variable(state, name, wanted, secrets) if uses and state.can_insert else None
     if reserve is None and state.find_stored(name) is not None:
         further.append(state.owner.name_secret(name))
     services = {use.service.name for use in uses} | {place.service for place in state.list_places(name)}
@@ -147,14 +177,15 @@ def _choose_stored(
     _check_entries(state, name, value, uses)
     return SecretChoice(
         secret=state.owner.name_secret(name),
-        variable=_describe_variable(state, name, wanted),
+        variable=describe_variable(state, name, wanted),
         warning=". ".join(_list_warnings(state, name, value, uses, wanted)),
     )
 
 
-def _describe_variable(
-    state: VariableState, name: str, wanted: Sequence[str], secrets: Sequence[str] = ()
+def describe_variable(
+    state: VariableState, name: str, wanted: Sequence[str], secrets: Sequence[str] = (), *, is_fixed: bool = False
 ) -> StoredVariable:
+    """Return the stored variable of an inserted name. `secrets`, `is_fixed`: see `Reach`."""
     owner, stored = state.owner, state.find_stored(name)
     inserting = sorted({use.service.name for use in state.uses[name] if not wanted or use.service.name in wanted})
     defaults = {key for spec in state.specs for key in list_default_services(spec, state.production, spec)}
@@ -164,6 +195,7 @@ def _describe_variable(
         inserted_in=() if is_plain else tuple(inserting),
         added=() if wanted else tuple(key for key in inserting if key not in defaults),
         secrets=tuple(secrets),
+        is_fixed=is_fixed,
     )
     return StoredVariable(
         base=owner.base, environment=owner.environment, name=name, services=tuple(wanted), reach=reach
@@ -270,9 +302,9 @@ def _is_owners(state: VariableState, secret: str) -> bool:
     return secret in state.secrets and state.secrets[secret].may_use == (state.owner.grantee,)
 
 
-def _refuse_places(name: str, places: Iterable[str], why: str) -> ConflictError:
+def _refuse_places(name: str, places: Iterable[str], why: str, then: str = "") -> ConflictError:
     return ConflictError(
         f"{name} is not changed: {list_words(places)} would keep the old value",
         why=f"the compose project inserts it there, {why}",
-        fix=f"change {name} in .env, and type zlayer ship",
+        fix=f"change {name} in .env, and type zlayer ship{then}",
     )

@@ -4,6 +4,8 @@ A variable has one source: a name that the file gives never becomes a stored var
 project inserts, see inserted_changes_core.py.
 """
 
+import difflib
+import string
 from collections.abc import Sequence
 
 import msgspec
@@ -54,13 +56,23 @@ def choose_secret(state: VariableState, name: str, value: str, services: Sequenc
     _check_secret_is_free(state, name)
     _check_receivers(state, name, receivers)
     dropped = sorted({one.name for one in state.services if name in one.stored_variables and one.name not in receivers})
+    warning = f"{name} is removed from {', '.join(dropped)}: a stored variable has one value" if dropped else ""
+    if former is None and (similar := _find_similar(state, name)):
+        warning = f"{name} is a new variable. Did you mean {similar}?"
     return SecretChoice(
         secret=owner.name_secret(name),
         variable=StoredVariable(
             base=owner.base, environment=owner.environment, name=name, services=wanted, reach=reach
         ),
-        warning=f"{name} is removed from {', '.join(dropped)}: a stored variable has one value" if dropped else "",
+        warning=warning,
     )
+
+
+def _find_similar(state: VariableState, name: str) -> str:
+    """Return the known name of which this one may be a typing mistake. Numbered names are meant to differ."""
+    known = {*state.uses, *(key for service in state.services for key in (*service.env, *service.variables))}
+    others = sorted(key for key in known if key.rstrip(string.digits) != name.rstrip(string.digits))
+    return "" if name in known else next(iter(difflib.get_close_matches(name, others, n=1, cutoff=0.9)), "")
 
 
 def _check_secret_is_free(state: VariableState, name: str) -> None:
@@ -128,10 +140,12 @@ def _list_defaults(state: VariableState) -> tuple[str, ...]:
 
 def _check_receivers(state: VariableState, name: str, receivers: Sequence[str]) -> None:
     if state.specs and not receivers:
+        similar = _find_similar(state, name)
+        question = f"did you mean {similar}? Otherwise " if similar else ""
         raise InvalidError(
             f"no service of {state.owner.grantee} would get {name}",
             why="by default, only services get it that run an image which `zlayer ship` has built",
-            fix=f"add --service with one of {_name_all(state.services)}",
+            fix=f"{question}add --service with one of {_name_all(state.services)}",
         )
     if databases := [one for one in state.services if one.name in receivers and is_database_setting(one, name)]:
         raise InvalidError(

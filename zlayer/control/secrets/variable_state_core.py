@@ -1,6 +1,6 @@
 """The records on which a change of variables is decided, and its result. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 
 import msgspec
@@ -24,6 +24,7 @@ class VariableState(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     origins: Mapping[str, Origins] = {}  # of the current revisions, by the deployment's key
     revisions: Sequence[RevisionRecord] = ()  # all kept ones of `specs`
     can_insert: bool = True  # False: some nodes have release 0.6.0
+    shipped: Collection[str] = ()  # the names to which the last sender has given the requested value already
 
     @property
     def services(self) -> list[Service]:
@@ -79,3 +80,8 @@ class SecretChoice(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""
     further: tuple[str, ...] = ()  # secrets that get the same value
     reserve: StoredVariable | None = None  # a stored copy of the value of the name's own secret
+
+    @property
+    def is_fixed(self) -> bool:
+        """See `Reach.is_fixed`."""
+        return self.reserve is not None and self.reserve.reach is not None and self.reserve.reach.is_fixed

@@ -72,7 +72,8 @@ def _warn_of_places(
         services = " ".join(f"--service {key}" for key in sorted({*receivers, *(use.service.name for use in new)}))
         yield (
             f"{list_words(use.words for use in new)} does not get the stored value of {name}, which is for other "
-            f"services. Try: zlayer env set {words} {name} {services}"
+            f"services: it gets the project's value, also if that is the replaced one. "
+            f"Try: zlayer env set {words} {name} {services}"
         )
     known = {(use.service.name, use.key) for use in uses}
     lost = [

@@ -60,6 +60,7 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     inserted_in: tuple[str, ...] = ()  # they get the value only where they insert it
     added: tuple[str, ...] = ()  # they get the value although they are no default receivers
     secrets: tuple[str, ...] = ()  # the name's own secrets, which got the value, too; see `is_in_reserve`
+    is_fixed: bool = False  # a place that only a deploy changes has the value, so a deploy with a former one is refused
 
 
 class Replacement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

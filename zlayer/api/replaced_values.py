@@ -1,0 +1,81 @@
+"""Keeps a deploy from bringing back a value that an operator has replaced in an inserted name's own secret.
+
+That secret is named after a variable, so an edit of the compose file can give the name another one, with the sender's
+former value. The name's stored variable then gets the operator's value. A place that no stored value reaches refuses.
+"""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from zlayer.api.deps import ServerDeps
+from zlayer.api.former_values import hash_former_values, read_given, read_secret
+from zlayer.control.secrets.inserted_changes_core import describe_variable, find_left_secret
+from zlayer.control.secrets.insertions_core import describe_place, hash_value, is_in_reserve, list_words
+from zlayer.control.secrets.secrets import StagedSecret
+from zlayer.control.secrets.secrets_core import is_superseded
+from zlayer.control.secrets.variable_state_core import VariableState
+from zlayer.errors import ConflictError
+from zlayer.model.deployment import Deployment
+from zlayer.model.origins import Origins
+from zlayer.model.security.variables import VariableOwner
+from zlayer.model.storage.roles import treatment_of
+
+
+async def keep_replaced_values(
+    deps: ServerDeps, spec: Deployment, origins: Origins | None, sent: Mapping[str, str]
+) -> dict[str, StagedSecret]:
+    """Return the variables that a deploy stores, by name. `sent`: its values of secrets. Raises ConflictError."""
+    record = deps.admission.find_record(spec.key)
+    if origins is None or origins.insertions is None or record is None or record.deleting:
+        return {}
+    if not treatment_of(record.spec).has_own_settings or VariableOwner.of(record.spec) != VariableOwner.of(spec):
+        return {}
+    before = deps.admission.read_variables(spec.name, "")
+    after = msgspec.structs.replace(before, specs=[spec], origins={spec.key: origins})
+    staged = {}
+    for name in after.uses if before.can_insert else ():
+        await _check_fixed_places(deps, after, name, sent)
+        if (secret := await _stage_left_value(deps, before, after, name, sent)) is not None:
+            staged[name] = secret
+    return staged
+
+
+async def _stage_left_value(
+    deps: ServerDeps, before: VariableState, after: VariableState, name: str, sent: Mapping[str, str]
+) -> StagedSecret | None:
+    if (left := find_left_secret(before, after, name)) is None:
+        return None
+    secret, kept = after.owner.name_secret(name), await deps.secrets.read_values(left.name)
+    replaced = [kept[version].decode(errors="replace") for version in kept if is_superseded(left, version, ())]
+    given = await _hash_given(deps, after, name, sent)
+    if not given or not given <= {hash_value(secret, value) for value in replaced} or left.version not in kept:
+        return None
+    stored = before.find_stored(name)
+    wanted: Sequence[str] = stored.services if stored is not None else ()
+    variable = msgspec.structs.replace(
+        describe_variable(after, name, wanted, [left.name]), former=await hash_former_values(deps, before, name)
+    )
+    value = kept[left.version].decode()
+    return await deps.secrets.stage_variable(secret, value, variable, after.owner.grantee, deps.data.passwords.check)
+
+
+async def _check_fixed_places(deps: ServerDeps, after: VariableState, name: str, sent: Mapping[str, str]) -> None:
+    stored, fixed = after.find_stored(name), [place for place in after.list_places(name) if not place.secret]
+    if not fixed or stored is None or stored.reach is None or not stored.reach.is_fixed:
+        return
+    secret = after.owner.name_secret(name)
+    present = hash_value(secret, await read_secret(deps, secret, after.secrets[secret].version))
+    if (await _hash_given(deps, after, name, sent) - {present}).intersection(stored.former):
+        is_copy = is_in_reserve(stored, after.uses)
+        removal = f"secret rm {secret}" if is_copy else f"env rm {after.owner.words} {name}"
+        raise ConflictError(
+            f"your {name} has a former value, which `zlayer env set` has replaced",
+            why=f"{list_words(map(describe_place, fixed))} would get it back",
+            fix=f"write the present value in .env. To return to the former one: zlayer {removal}",
+        )
+
+
+async def _hash_given(deps: ServerDeps, after: VariableState, name: str, sent: Mapping[str, str]) -> set[str]:
+    given = await read_given(deps, after.specs[0], after.uses[name], name, after.secrets, sent)
+    return {hash_value(after.owner.name_secret(name), value) for value in given}
