@@ -56,7 +56,7 @@ INTENDED = (
         r"process command: .* -> .*\|sh\|-c\|.*\$\{?[A-Z_]+.*",
         "",
         "a password is in `command`",
-        "a shell inserts it from a variable",
+        "a shell inserts it from a variable; a warning says if the image may have none",
         "it is stored as a secret",
     ),
     Difference(

@@ -22,6 +22,7 @@ from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
+from zlayer.model.security.variables import VariableOwner
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.roles import role_of
 from zlayer.model.workload import fingerprint
@@ -149,7 +150,24 @@ def advise_on_roll_back(observed: ObservedDeployment) -> str:
     if not reason.kind and (run := find_undoing_run(observed)) is not None:
         return advise("run-undid-deploy", replace(observed.place(run.service), number=run.run))
     kind = reason.kind if kind_of(reason.kind).outlasts_replica else "rolled-back"
+    if kind == "rolled-back" and not reason.fix and (names := _list_undone_variables(observed)):
+        return f"give working values: zlayer env set {VariableOwner.of(observed.record.spec).words} {' '.join(names)}"
     return reason.fix or advise(kind, place_of(reason, observed.place(reason.service)))
+
+
+def _list_undone_variables(observed: ObservedDeployment) -> list[str]:
+    """Return the stored variables whose values the roll-back has dropped, if nothing else had changed."""
+    services, names = observed.record.spec.services, set[str]()
+    for key, failed in observed.failed.items():
+        now = services.get(key)
+        if now is None or replace(failed, secrets=now.secrets, variables=now.variables, replaced=now.replaced) != now:
+            return []
+        names |= {name for name, one in failed.stored_variables.items() if _differs(failed, now, one)}
+    return sorted(names)
+
+
+def _differs(failed: Service, now: Service, secret: str) -> bool:
+    return failed.secrets.get(secret) != now.secrets.get(secret)
 
 
 def is_untouched(observed: ObservedDeployment, name: str) -> bool:

@@ -376,3 +376,12 @@ def test_a_stop_that_hangs_on_a_broken_disk_does_not_delay_the_end_of_a_deploy(b
     shop = Shop(WEB)
     nodes = {**shop.observed.nodes, OTHER_NODE.id: replace(OTHER_NODE, broken_disk=broken_disk)}
     assert shop.change(views={"web": [replica(WEB), stuck]}, nodes=nodes).progress().services[0].status == state
+
+
+@pytest.mark.parametrize(
+    ("image", "fix"), [(WEB.image, "zlayer env set shop KEY"), (ImageSpec(name="b"), "zlayer ship")]
+)
+def test_a_roll_back_of_only_variables_advises_to_set_them_again(image: ImageSpec, fix: str) -> None:
+    failed = replace(WEB, image=image, variables={"KEY": "shop/env/KEY"}, secrets={"shop/env/KEY": 1})
+    shop = CASES["rolled-back"][0].change(failed={"web": failed})
+    assert explain_service(shop.evidence(), "web").fix.endswith(fix)
