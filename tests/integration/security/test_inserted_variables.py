@@ -416,3 +416,10 @@ def test_a_password_that_stays_in_a_command_is_named_and_its_change_is_protected
 def test_a_mistyped_name_gets_the_similar_one(laptop: Sender, image: str, code: int) -> None:
     ship(laptop, LEAKED, web=f"{image}, environment: {{{MAIL}}}")
     assert "you mean SMTP_PASSWORD?" in env(laptop, "set", "SMTP_PASWORD=fresh-7731", code=code)
+
+
+def test_a_stored_value_also_follows_a_change_by_the_name_of_a_variable(laptop: Sender) -> None:
+    ship(laptop, NESTED, web="environment: [MAIL_URL, RELAY_SECRET=$SMTP_PASSWORD]")
+    env(laptop, "set", "MAIL_URL=smtp://shop:first-0071@relay")
+    env(laptop, "set", "RELAY_SECRET=fresh-7731")
+    assert seen(laptop) == {"MAIL_URL": "smtp://shop:fresh-7731@relay", "RELAY_SECRET": "fresh-7731"}

@@ -27,7 +27,16 @@ class Outer(NamedTuple):
 
 
 def list_outer(state: VariableState, name: str, choice: SecretChoice) -> list[Outer]:
-    """Return the stored variables that would hide this change of a name, each once."""
+    """Return the stored variables that would hide this change. A variable's secret may be that of another name."""
+    sharing = [
+        other
+        for other, uses in state.uses.items()
+        if any(part.secret == choice.secret for use in uses for part in use.find_parts(other))
+    ]
+    return [outer for inner in dict.fromkeys((name, *sharing)) for outer in _list_around(state, inner, choice)]
+
+
+def _list_around(state: VariableState, name: str, choice: SecretChoice) -> list[Outer]:
     wanted = choice.variable.services if choice.variable is not None else ()
     hiding = [(use, part) for use in state.uses.get(name, ()) for part in _list_hiding(use, name)]
     shared = {part.name for use, part in hiding if wanted and use.service.name not in wanted}
