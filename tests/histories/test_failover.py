@@ -48,7 +48,7 @@ def in_world(layout: str = "two workers", *, is_synchronous: bool = True, app: A
     return decorate
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 1049, 1464])
 def test_a_random_history_keeps_the_promises(seed: int) -> None:
     run(make_history(seed))
 

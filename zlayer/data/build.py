@@ -235,5 +235,6 @@ def _build_volumes(tables: Tables, admission: Admission, parts: DataParts) -> tu
         volumes=volumes,
         nodes=parts.nodes,
         limits=parts.config.nodes,
+        scheduler=parts.config.scheduler,
     )
     return volumes, VolumeMoves(*state, volumes, parts.nodes, parts.images.pull), Standbys(standby_parts)

@@ -404,7 +404,9 @@ async def settle(world: World, limit_s: float = SETTLE_S) -> tuple[Episode, set[
         own = copied = None
         if roles and standby.get("state") == "streaming":
             own, copied = await world.read_database(), await world.read_database(of_standby=True)
-        can_wait = world.is_synchronous and (len(world.names) > 2 or standby.get("node") != "node-1")
+        # Fixed replicas do not yield, so they may leave the standby only the room on the only server
+        has_choice = len(world.names) > 2 and (world.servers > 1 or world.app.web != "replicas")
+        can_wait = world.is_synchronous and (has_choice or standby.get("node") != "node-1")
         conditions = {
             "writes": {ack.client for ack in world.acks[-200:] if ack.sent_at > since} == {*world.names},
             "singleton": world.beats and world.beats[-1].at > since,

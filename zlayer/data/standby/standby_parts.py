@@ -3,7 +3,7 @@
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.config import NodeLimits
+from zlayer.config import NodeLimits, SchedulerLimits
 from zlayer.control import Admission, Secrets
 from zlayer.data.volumes.former_copies import read_original
 from zlayer.data.volumes.volumes import Volumes
@@ -31,6 +31,7 @@ class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
     volumes: Volumes
     nodes: Nodes
     limits: NodeLimits
+    scheduler: SchedulerLimits = SchedulerLimits()
 
 
 async def update_holds(parts: StandbyParts, key: tuple[str, str]) -> None:

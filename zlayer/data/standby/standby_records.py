@@ -6,6 +6,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from zlayer.base.aio import Wakeup, cancel_and_wait
+from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity
+from zlayer.control.scheduler.occupancy import Occupancy
+from zlayer.control.scheduler.placement_core import requested_resources
+from zlayer.control.scheduler.surplus import Surplus
 from zlayer.data.node_calls import run_command
 from zlayer.data.standby.commits_core import Stall
 from zlayer.data.standby.standby_core import read_unreplicated, unreplicated_command
@@ -110,16 +114,34 @@ class StandbyRecords:
                 fix="add a node: zlayer token create",
             )
         own, copy = self._find_deployed(), self._find_copy()
-        placed = (copy.allocation.node if copy is not None else None) or self._record.node
-        if own is not None and self._name_of(placed) in {*others} & {*own.placement.nodes}:
-            return own.placement.nodes  # another list would restart the standby
+        placed = self._find_copy_home() or (copy.allocation.node if copy is not None else None) or self._record.node
+        if own is not None and self._name_of(placed) in others:
+            return tuple(dict.fromkeys((*own.placement.nodes, self._name_of(placed))))  # another list would restart it
         occupied = self._list_occupied_nodes()
         if not (allowed := [name for name in others if name not in occupied]):
             why = f"{others[0]} has not put the data of an earlier standby aside yet"
             raise ConflictError("there is no node for the standby", why=why, fix=f"zlayer node describe {others[0]}")
-        free = (node.name for node in self._list_free_nodes(home) if has_fence(node))
-        preferred = sorted(name for name in free if name in allowed)
-        return tuple(preferred if preferred and self._wants_synchronous else allowed)
+        if not self._wants_synchronous:
+            return tuple(allowed)
+        preferred = sorted(node.name for node in self._list_synchronous_nodes(home) if node.name in allowed)
+        return tuple(preferred or allowed)
+
+    def _find_copy_home(self) -> NodeId | None:
+        """Return the node to which the standby's volume is bound."""
+        volume = self._cache.find(self._tables.volumes, *self._copy_volume).value
+        return volume.node if volume is not None else None
+
+    def _list_synchronous_nodes(self, home: NodeId) -> list[NodeRecord]:
+        """Return the free nodes on which a standby could be synchronous, and fits once replicas above `min` yield."""
+        nodes = [node for node in self._list_free_nodes(home) if has_fence(node)]
+        if not nodes:
+            return []
+        surplus, limits = Surplus(self._tables, self._cache), self._parts.scheduler
+        spare = [replica for node in nodes for replica in surplus.list_spare(node.id)]
+        standby = ReplicaIdentity(deployment=self._record.copy, service=self._spec.name)
+        resources = requested_resources(self._spec, limits)
+        with Occupancy(self._tables, self._cache, limits).without(spare) as index:
+            return [node for node in nodes if index.nodes[node.id].has_room(standby, resources)]
 
     def _list_occupied_nodes(self) -> set[str]:
         """Return the names of the nodes on which a former copy is still in the folder that a new standby would fill."""

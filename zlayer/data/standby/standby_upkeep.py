@@ -27,7 +27,6 @@ from zlayer.data.standby.standby_core import (
 from zlayer.data.standby.standby_records import COMMAND_S, StandbyRecords
 from zlayer.errors import ConflictError, HostError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, AllocationView
-from zlayer.model.fencing_core import has_fence
 from zlayer.model.ids import NodeId
 from zlayer.model.security.secrets import SecretRequest
 
@@ -145,6 +144,8 @@ class Upkeep(StandbyRecords):
             await self._change(state="interrupted", is_only_copy=True, period="", problem=problem, fix=fix)
         elif reason := self._find_move(home, copy):
             await self._build_again(reason)
+        elif self._is_list_outdated(home):
+            await self.deploy(home)
         elif copy.silent_since is not None:
             await self.note_problem(f"{copy.node} does not report", f"start it; zlayer node describe {copy.node}")
         elif copy.status is None or copy.status.phase != "running":
@@ -153,6 +154,14 @@ class Upkeep(StandbyRecords):
             await self._build_again("it was away for too long")
         elif problem := await self._inspect(home, primary, copy.status, replication):
             await self._note_broken(problem, copy, primary, replication)
+
+    def _is_list_outdated(self, home: NodeId) -> bool:
+        """Return whether the standby's data is on a node that its definition no longer lists. A replica that waits for
+        a node keeps its earlier list, so that can happen when a node returns."""
+        own, node = self._find_deployed(), self._find_copy_home()
+        if own is None or node is None or self._name_of(node) in own.placement.nodes:
+            return False
+        return self._name_of(node) in self._find_nodes(home)
 
     def _find_move(self, home: NodeId, copy: AllocationView) -> str:
         """Return why the standby is built on another node; empty: it stays."""
@@ -164,7 +173,8 @@ class Upkeep(StandbyRecords):
         if free and outage is not None and outage.state in ("lost", "gone"):
             is_due = outage.is_confirmed or self._now() > outage.since + MOVE_AFTER * self._parts.limits.lost_s
             return f"{self._name_of(node)} stays lost" if is_due else ""
-        is_misplaced = self._wants_synchronous and self._is_indispensable(node) and any(map(has_fence, free))
+        is_misplaced = self._wants_synchronous and self._is_indispensable(node)
+        is_misplaced = is_misplaced and bool(self._list_synchronous_nodes(home))
         since = self._memory.misplaced_since = (self._memory.misplaced_since or self._now()) if is_misplaced else None
         # While a third server joins, the cluster has two voters for some seconds
         is_lasting = since is not None and self._now() > since + 2 * self._parts.limits.lost_s
