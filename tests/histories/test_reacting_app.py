@@ -74,7 +74,7 @@ async def test_the_prediction_names_a_standby_that_would_not_fit(world, roles) -
     assert "no other node has room for one" in said["standby of shop/db"]
     await world.power_off(roles["primary"])
     await asyncio.sleep(200)
-    assert (await world.read_standby())["state"] == "building"
+    assert "shop/db has no current standby" in await world.list_problems()
     assert world.server.deployments.service("shop", "web").replicas == world.web()["scale"]["replicas"]
 
 

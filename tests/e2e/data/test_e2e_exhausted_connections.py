@@ -55,6 +55,7 @@ def exhausted(node: Instance) -> Iterator[None]:
 
 
 def test_the_database_stays_ready_and_a_backup_waits(node: Instance) -> None:
+    failed_starts = node.zlayer("events", "shop").stdout.count("unhealthy")
     with ThreadPoolExecutor() as pool:
         with exhausted(node):
             backup = pool.submit(node.zlayer, "backup", "create", "shop/db")
@@ -63,5 +64,5 @@ def test_the_database_stays_ready_and_a_backup_waits(node: Instance) -> None:
             assert not backup.done()
         backup.result()
     assert [one["method"] for one in node.json("backup", "ls", "shop/db")] == ["postgres"]
-    assert "unhealthy" not in node.zlayer("events", "shop").stdout
+    assert node.zlayer("events", "shop").stdout.count("unhealthy") == failed_starts
     node.wait(lambda: PROBLEM not in node.zlayer("status", check=False).stdout, "the end of the warning")

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from rig.control.fake_nodes import NODE, Cluster, running, shop
 
+from zlayer.control.scaling.room import RoomController
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, Placement, Resources, Targets, Volume
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.ids import NodeId
@@ -114,3 +115,22 @@ async def test_replicas_yield_to_the_server_that_loads_a_restore(tmp_path: Path)
         await cluster.admission.admit(Deployment(name="store-restored", services={"web": loader}))
         await cluster.until(lambda: cluster.places("store-restored").get("store-restored.web.1") == NODE)
         assert await list_changes(cluster) == ["8 → 2: makes room for store-restored/web"]
+
+
+async def test_replicas_on_a_silent_node_do_not_count_towards_min(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await deploy_database(cluster, gib=18)
+        await cluster.admission.scale(*DB, 0)
+        await cluster.join(OTHER)
+        scale, size = AdaptiveScale(min=2, max=20, targets=Targets(rps=1)), Resources(memory_bytes=6 * GIB)
+        await cluster.admission.admit(shop("web:1", scale, resources=size))
+        await cluster.settled("shop")
+        await cluster.tables.scale.put(WEB, ScaleRecord(wanted=4, by="autoscale", reason="load", at=1.0))
+        await cluster.until(lambda: count_ready(cluster, "shop") == 4)
+        await cluster.silence(OTHER)
+        await cluster.tables.stats.delete(OTHER)
+        await cluster.until(lambda: cluster.cache.snapshot(cluster.tables.outages))
+        await cluster.admission.scale(*DB, 1)
+        await cluster.until(lambda: any(one.allocation.unplaced for one in cluster.deployments.allocations("store")))
+        await RoomController(cluster.tables, cluster.cache, cluster.clock, cluster.config).run_once()
+        assert await list_changes(cluster) == []

@@ -33,6 +33,8 @@ def describe_standby(standby: StandbyView) -> str:
             text = f"standby{where}, {_format_delay(standby.delay_s or 0.0)} behind"
             text += ", synchronous" if standby.is_synchronous else ""
             text += f", {standby.backlog_bytes >> 20} MiB to replay" if standby.backlog_bytes >> 20 else ""
+        case "building" if standby.problem and not standby.node:
+            text = f"standby waits for a node for {format_age(standby.since)}"
         case "building":
             text = f"standby{where} copies the database for {format_age(standby.since)}"
         case "interrupted" if standby.is_unchecked:

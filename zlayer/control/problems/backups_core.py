@@ -190,6 +190,7 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
     for standby in status.standbys:
         subject = f"standby of {standby.service}"
+        lacks_node = standby.state == "building" and bool(standby.problem) and not standby.node
         if standby.is_database_behind or standby.is_log_stuck:
             yield _describe_broken_database(standby)
         elif standby.is_unchecked:
@@ -197,7 +198,9 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             yield _of_service(standby.service)(
                 subject=subject, summary=summary, cause=standby.problem, command=standby.fix, since=standby.since
             )
-        elif standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.fix):
+        elif (
+            lacks_node or standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.fix)
+        ):
             yield _of_service(standby.service)(
                 subject=subject,
                 summary=f"{standby.service} has no current standby",

@@ -56,9 +56,10 @@ def _find_donors(
         return None, Counter()
     spare: dict[NodeId, list[tuple[ServiceKey, Allocation]]] = {}
     for key, service in services.items():
-        placed = service.placed
-        count = min(service.scale.wanted, len(placed)) - service.floor if service.scale and service.floor else 0
-        for node in {one.node for one in placed if one.node is not None} if count > 0 else ():
+        placed, count = service.placed, service.count_spare(must_be_healthy=True)
+        if count <= 0:
+            continue
+        for node in {one.node for one in placed if one.node is not None}:
             spare.setdefault(node, []).extend([(key, one) for one in placed if one.node == node][:count])
     choices = []
     for node, donors in sorted(spare.items()):

@@ -49,7 +49,7 @@ class RoomController:
         self._clock = clock
         self._occupancy = Occupancy(tables, cache, config.scheduler)  # filled when it is first needed
         self._changed: Wakeup = cache.changed(
-            tables.allocations, tables.deployments, tables.scale, tables.rollouts, tables.volume_moves
+            tables.allocations, tables.deployments, tables.scale, tables.rollouts, tables.volume_moves, tables.outages
         )
 
     async def turn(self) -> None:
@@ -97,6 +97,8 @@ class RoomController:
             if home.is_alive and not (home.record.is_drained or home.record.is_cordoned or is_surplus):
                 name = f"{replica.deployment}/{replica.service}"
                 claims.append(DataClaim(name, partial(self._has_room, node, reservation)))
+        if any(outage.value.state == "unknown" for outage in cache.snapshot(tables.outages).values()):
+            return claims  # the replacements of a silent node come before a standby, and would take its room
         for key, record in cache.snapshot(tables.standbys).items():
             for view in replica_views(cache, tables).get(service_key(record.value.copy, key[1]), ()):
                 standby = view.allocation

@@ -48,6 +48,15 @@ class ServiceRoom(msgspec.Struct, frozen=True, kw_only=True):
         """Return the replicas that take room on a node, and are not leaving."""
         return [one for one in self.live if one.node is not None and one.desired != "prepared"]
 
+    def count_spare(self, *, must_be_healthy: bool = False) -> int:
+        """Return how many placed replicas may yield. Those on silent nodes do not count towards `min`."""
+        if self.floor is None or self.scale is None:
+            return 0
+        placed = {one.id for one in self.placed}
+        views = (view for view in self.views if view.allocation.id in placed and view.silent_since is None)
+        working = sum(is_healthy(view) or not must_be_healthy for view in views)
+        return min(self.scale.wanted, working) - self.floor
+
 
 FindFit = Callable[[Allocation, Sequence[Allocation]], bool]  # whether the first fits without the others
 CountRoom = Callable[[Allocation], int]  # how many further replicas like this one fit, up to the service's `max`
@@ -163,7 +172,7 @@ def _find_donor(
     spare: dict[NodeId, list[tuple[ServiceRoom, ScaleRecord, list[Allocation]]]] = {}
     for service in services:
         placed, scale = service.placed, service.scale
-        if service.floor is None or scale is None or (count := min(scale.wanted, len(placed)) - service.floor) <= 0:
+        if scale is None or (count := service.count_spare()) <= 0:
             continue
         for node in sorted({one.node for one in placed if one.node is not None}):
             spare.setdefault(node, []).append((service, scale, [one for one in placed if one.node == node][:count]))
