@@ -8,6 +8,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
+import msgspec
+
 from zlayer.api.deps import ServerDeps
 from zlayer.control.secrets.insertions_core import Use, hash_value, list_given_values, list_uses, recall_insertions
 from zlayer.control.secrets.variable_state_core import VariableState
@@ -76,7 +78,24 @@ async def has_value(deps: ServerDeps, state: VariableState, name: str, value: st
     uses = state.uses.get(name, [])
     kept = await _read_secrets(deps, uses, name)
     reads = ((use, partial(_read_version, kept, use.service.secrets)) for use in uses)
-    return {given for use, read in reads for given in list_given_values([use], name, read)} == {value}
+    given = {one for use, read in reads for one in list_given_values([use], name, read)}
+    return (given or await _read_places(deps, state, name)) == {value}
+
+
+async def is_running(deps: ServerDeps, state: VariableState, name: str, value: str) -> bool:
+    """Return whether the services have this value of an inserted name, or may have it: a build's values are unknown."""
+    if name in state.uses or any(place.secret for place in state.list_places(name)):
+        return await has_value(deps, state, name, value)
+    if all(place.field == "build" for place in state.list_places(name)):
+        return True
+    return msgspec.json.encode(value)[1:-1] in msgspec.json.encode(state.services)
+
+
+async def _read_places(deps: ServerDeps, state: VariableState, name: str) -> set[str]:
+    """Return the values that commands and files get for a name by secrets."""
+    secrets = {place.secret for place in state.list_places(name)}
+    used = {pair for service in state.services for pair in service.secrets.items() if pair[0] in secrets}
+    return {await read_secret(deps, secret, version) for secret, version in used}
 
 
 async def find_overridden(

@@ -10,6 +10,7 @@ import msgspec
 
 from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import hash_former_values, read_given, read_secret
+from zlayer.base.redact import is_secret_name
 from zlayer.control.secrets.inserted_changes_core import describe_variable, find_left_secret
 from zlayer.control.secrets.insertions_core import describe_place, hash_value, is_in_reserve, list_words
 from zlayer.control.secrets.secrets import StagedSecret
@@ -35,7 +36,7 @@ async def keep_replaced_values(
     after = msgspec.structs.replace(before, specs=[spec], origins={spec.key: origins})
     staged = {}
     for name in after.uses if before.can_insert else ():
-        await _check_fixed_places(deps, after, name, sent)
+        await _check_fixed_places(deps, before, after, name, sent)
         if (secret := await _stage_left_value(deps, before, after, name, sent)) is not None:
             staged[name] = secret
     return staged
@@ -60,15 +61,23 @@ async def _stage_left_value(
     return await deps.secrets.stage_variable(secret, value, variable, after.owner.grantee, deps.data.passwords.check)
 
 
-async def _check_fixed_places(deps: ServerDeps, after: VariableState, name: str, sent: Mapping[str, str]) -> None:
+async def _check_fixed_places(
+    deps: ServerDeps, before: VariableState, after: VariableState, name: str, sent: Mapping[str, str]
+) -> None:
     stored, fixed = after.find_stored(name), [place for place in after.list_places(name) if not place.secret]
-    if not fixed or stored is None or stored.reach is None or not stored.reach.is_fixed:
+    if stored is None or stored.reach is None or not (stored.reach.secrets or is_secret_name(name)):
+        return
+    if not stored.reach.is_fixed:  # a place that has kept the value, as after `--service`, gets nothing back
+        fixed = [place for place in fixed if place not in before.list_places(name)]
+    if not fixed:
         return
     secret = after.owner.name_secret(name)
     present = hash_value(secret, await read_secret(deps, secret, after.secrets[secret].version))
     if (await _hash_given(deps, after, name, sent) - {present}).intersection(stored.former):
         is_copy = is_in_reserve(stored, after.uses)
         removal = f"secret rm {secret}" if is_copy else f"env rm {after.owner.words} {name}"
+        if not stored.reach.is_fixed:
+            removal = f"env set {after.owner.words} {name}"
         raise ConflictError(
             f"your {name} has a former value, which `zlayer env set` has replaced",
             why=f"{list_words(map(describe_place, fixed))} would get it back",

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from zlayer.base.redact import is_secret_name
+from zlayer.control.secrets.inserted_changes_core import REPEAT
 from zlayer.control.secrets.variable_changes_core import (
     check_environment,
     check_services,
@@ -18,7 +20,7 @@ from zlayer.control.secrets.variable_state_core import SecretChoice, VariableSta
 from zlayer.convert import Substitution, read_env_file
 from zlayer.convert.apps.dotenv import BUILD_VARIABLE, HOW_TO_BUILD, read_dotenv, why_not_copied
 from zlayer.convert.apps.variables import PUBLIC, REFERENCE
-from zlayer.errors import ConflictError, InvalidError, TooLargeError
+from zlayer.errors import ConflictError, InvalidError, TooLargeError, ZlayerError
 from zlayer.model.previews import PREVIEW
 from zlayer.model.security.secrets import MAX_SECRET_BYTES, describe_preview_readers, without_line_end
 from zlayer.model.security.variables import VARIABLE_NAME, VariablesRequest
@@ -30,12 +32,23 @@ _NAME_RULE = "a name has up to 100 letters, digits and underscores, and starts w
 _ONLY_BY_DEPLOY = "the compose project inserts it in a place that only `zlayer ship` changes"
 
 
+class SkippedSecret(msgspec.Struct, frozen=True):
+    """A key or password of a pasted `.env` that the command cannot change."""
+
+    value: str
+    warning: str  # for a value that differs from the running one
+
+    def __repr__(self) -> str:
+        return "SkippedSecret(…)"  # never in a log
+
+
 class VariablePlan(msgspec.Struct, frozen=True, kw_only=True):
     """What a request stores, by the names of variables. A removed one has no value."""
 
     choices: Mapping[str, SecretChoice]
     values: Mapping[str, str]
     warnings: tuple[str, ...]
+    skipped: Mapping[str, SkippedSecret] = {}
 
     def __repr__(self) -> str:
         return "VariablePlan(…)"  # never in a log
@@ -55,17 +68,20 @@ def plan_request(state: VariableState, request: VariablesRequest) -> VariablePla
             raise InvalidError(f"{name} needs a build", why="the build writes it into the browser's code", fix=fix)
         choices[name] = choose_secret(state, name, value, request.services)
     pasted, skipped = _read_pasted(state, request.dotenv)
+    refusals: dict[str, ZlayerError] = {}
     has_inserted = any(name in state.uses for name in pasted)
     for name in (name for name in pasted if name not in choices):
         try:
             choices[name] = _choose_for_pasted(state, name, pasted[name], request)
-        except ConflictError:
+        except ConflictError as exc:
             if not state.specs and state.production is None:
                 raise
+            refusals[name] = exc
             skipped[name] = _ONLY_BY_DEPLOY if _is_inserted(state, name) else "the deployment file gives it"
-        except InvalidError:
+        except InvalidError as exc:
             if not has_inserted:
                 raise
+            refusals[name] = exc
             skipped[name] = _ONLY_BY_DEPLOY if _is_inserted(state, name) else "no service would get it"
     values = {name: value for name, value in (pasted | typed).items() if name not in request.remove}
     if len(choices) > MAX_VARIABLES:
@@ -89,7 +105,24 @@ def plan_request(state: VariableState, request: VariablesRequest) -> VariablePla
         warnings.append(f"if your build reads {', '.join(public)}, browsers keep the former value. Try: {HOW_TO_BUILD}")
     if state.owner.environment == PREVIEW and choices.keys() - set(request.remove):
         warnings.append(describe_preview_readers("these variables"))
-    return VariablePlan(choices=choices, values=values, warnings=tuple(warnings))
+    secrets = {
+        name: SkippedSecret(pasted[name], _describe_unchanged(state, name, refusal))
+        for name, refusal in refusals.items()
+        if pasted[name] and _is_inserted_secret(state, name)
+    }
+    return VariablePlan(choices=choices, values=values, warnings=tuple(warnings), skipped=secrets)
+
+
+def _is_inserted_secret(state: VariableState, name: str) -> bool:
+    parts = [part for use in state.uses.get(name, ()) for part in use.find_parts(name)]
+    has_secret = any(part.secret for part in parts) or any(place.secret for place in state.list_places(name))
+    return has_secret or (is_secret_name(name) and _is_inserted(state, name))
+
+
+def _describe_unchanged(state: VariableState, name: str, refusal: ZlayerError) -> str:
+    command = f"zlayer env set {state.owner.words} {name}"
+    fix = (refusal.fix or command).replace(REPEAT, f"give the new value to `{command}`")
+    return f"{name} of .env differs from the running value, which stays. Try: {fix}"
 
 
 def _is_inserted(state: VariableState, name: str) -> bool:

@@ -423,3 +423,77 @@ def test_a_stored_value_also_follows_a_change_by_the_name_of_a_variable(laptop: 
     env(laptop, "set", "MAIL_URL=smtp://shop:first-0071@relay")
     env(laptop, "set", "RELAY_SECRET=fresh-7731")
     assert seen(laptop) == {"MAIL_URL": "smtp://shop:fresh-7731@relay", "RELAY_SECRET": "fresh-7731"}
+
+
+@pytest.mark.parametrize(
+    ("first", "dotenv", "keys", "place"),
+    [
+        ("[APP_KEY]", "NEW_KEY=leaked-9003", "environment: [NEW_KEY]", "NEW_KEY of web"),
+        ("[APP_KEY]", "N=leaked-9003", "environment: ['U=https://a:${N}@b']", "U of web"),
+        ("[APP_KEY]", "APP_KEY=leaked-9003", "environment: [APP_KEY], command: 'run --key $APP_KEY'", "`command`"),
+        ("[APP_KEY]", "APP_KEY=leaked-9003", "command: 'run --key=$APP_KEY'", "`command` of web"),
+        ("[APP_KEY]", "", "environment: [NOTE=leaked-9003]", "NOTE of web"),
+        ("['A_TOKEN=Bearer $APP_KEY']", "N=leaked-9003", "environment: ['A_TOKEN=Bearer $N']", "A_TOKEN of web"),
+    ],
+)
+def test_a_replaced_value_is_refused_under_any_name_and_in_any_place(
+    laptop: Sender, first: str, dotenv: str, keys: str, place: str
+) -> None:
+    ship(laptop, "APP_KEY=leaked-9003\n", web=f"environment: {first}")
+    env(laptop, "set", "APP_KEY=fresh-9003")
+    said = ship(laptop, f"{dotenv}\n", code=1, web=keys)
+    assert ("former value" in said, place in said, "leaked" in said) == (True, True, False), said
+    assert laptop.server.revision(laptop.name) == 2
+    ship(laptop, f"{dotenv}\n".replace("leaked", "fresh"), web=keys.replace("leaked", "fresh"))
+
+
+def test_an_operator_can_return_to_a_replaced_value(laptop: Sender) -> None:
+    ship(laptop, "APP_KEY=leaked-9003\n", web="environment: [APP_KEY]")
+    env(laptop, "set", "APP_KEY=fresh-9003")
+    keys = "environment: [APP_KEY], command: 'run --key $APP_KEY'"
+    assert f"zlayer env set {laptop.name} APP_KEY" in ship(laptop, "APP_KEY=leaked-9003\n", code=1, web=keys)
+    env(laptop, "set", "APP_KEY=leaked-9003")
+    ship(laptop, "APP_KEY=leaked-9003\n", web=keys)
+
+
+def test_a_replaced_value_is_refused_after_down(laptop: Sender) -> None:
+    ship(laptop, "APP_KEY=leaked-9003\n", web="environment: [APP_KEY]")
+    env(laptop, "set", "APP_KEY=fresh-9003")
+    laptop.server.down(laptop.name)
+    compose = f"services: {{web: {{image: {IMAGE}, environment: [NEW_KEY]}}}}"
+    laptop.write({".env": "NEW_KEY=leaked-9003\n", "compose.yaml": compose})
+    commit_all(laptop.path)
+    assert "former value" in laptop.ship("--yes", code=1)
+
+
+SHARING = {
+    "web": "environment: [REDIS_URI]",
+    "redis": "image: 'registry.test/redis:7', command: 'redis-server --requirepass $REDIS_PASSWORD'",
+}
+SHARED = "REDIS_URI=redis://default:leaked-3981@redis:6379\nREDIS_PASSWORD=leaked-3981\n"
+
+
+@pytest.fixture
+def official_redis(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(image_facts, "_inspect", lambda *_: mock.Mock(entrypoint=["docker-entrypoint.sh"], ports=[]))
+
+
+@pytest.mark.usefixtures("official_redis")
+def test_a_shared_password_is_protected_after_the_advised_ship(laptop: Sender) -> None:
+    ship(laptop, SHARED, **SHARING)
+    assert "then repeat this command" in env(laptop, "set", "REDIS_PASSWORD=fresh-4444", code=1)
+    ship(laptop, SHARED.replace("leaked-3981", "fresh-4444"), **SHARING)
+    assert "no ship brings a former one back" in env(laptop, "set", "REDIS_PASSWORD=fresh-4444")
+    ship(laptop, SHARED, **SHARING)
+    assert seen(laptop) == {"REDIS_URI": "redis://default:fresh-4444@redis:6379"}
+    assert list(seen(laptop, "redis").values()) == ["fresh-4444"]
+
+
+@pytest.mark.usefixtures("official_redis")
+def test_a_file_with_a_changed_password_that_is_skipped_fails(laptop: Sender) -> None:
+    ship(laptop, SHARED, **SHARING)
+    laptop.write({"same.env": SHARED, "new.env": SHARED.replace("leaked-3981", "fresh-4444")})
+    env(laptop, "set", "--from-file", "same.env")
+    said = env(laptop, "set", "--from-file", "new.env", code=1)
+    assert f"zlayer env set {laptop.name} REDIS_PASSWORD" in said
+    assert ("nothing has changed" in said, "fresh-4444" in said) == (False, False)

@@ -22,6 +22,7 @@ from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
 from zlayer.api.replaced_values import keep_replaced_values
+from zlayer.api.returning_values import check_returning_values
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
     find_losses,
@@ -126,6 +127,7 @@ async def check_deploy(
         consents=tuple(consents.values()),
         overridden=tuple(name for name in overridden if name not in protected),
     )
+    await check_returning_values(deps, spec, submission, sent)
     warnings += deps.admission.variable_warnings(spec, submission)
     warnings += await warn_of_former_hosts(deps, spec)
     losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission) + tuple(conflicts.values())

@@ -12,7 +12,7 @@ from litestar.params import FromPath, FromQuery, JSONBody
 from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
-from zlayer.api.former_values import has_value, hash_former_values
+from zlayer.api.former_values import has_value, hash_former_values, is_running
 from zlayer.api.outer_values import with_outer_values
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
@@ -21,7 +21,7 @@ from zlayer.control.admission.senders import StaleSecretError
 from zlayer.control.admission.variable_revisions import list_changed_services
 from zlayer.control.changes import MAX_TRIES, conflict_error
 from zlayer.control.secrets.secrets import StagedSecret
-from zlayer.control.secrets.secrets_core import with_versions
+from zlayer.control.secrets.secrets_core import as_confirmed, with_versions
 from zlayer.control.secrets.variable_state_core import VariableState
 from zlayer.control.secrets.variables_core import Context, list_views, with_variables
 from zlayer.errors import ForbiddenError
@@ -67,6 +67,7 @@ async def change_variables(
         shipped = [key for key, value in typed.items() if await has_value(deps, state, key, value)]
         state = msgspec.structs.replace(state, shipped=shipped)
         plan = await with_outer_values(deps, state, await asyncio.to_thread(plan_request, state, data))
+        unchanged = [key for key, one in plan.skipped.items() if not await is_running(deps, state, key, one.value)]
         staged = await _stage(deps, state, plan, data)
         secrets = [secret for found in staged.values() for secret in found]
         removed = [variable for variable in staged if variable in data.remove]
@@ -79,7 +80,13 @@ async def change_variables(
             continue
         chosen = {plan.choices[name].secret for name in stored}
         versions = {secret.after.name: secret.after.version for secret in secrets if secret.after.name in chosen}
-        return VariablesResult(changed=tuple(staged), revisions=revisions, warnings=plan.warnings, versions=versions)
+        return VariablesResult(
+            changed=tuple(key for key in staged if not plan.choices[key].is_confirmed),
+            revisions=revisions,
+            warnings=(*plan.warnings, *(plan.skipped[key].warning for key in unchanged)),
+            versions=versions,
+            unchanged=tuple(unchanged),
+        )
     raise conflict_error(f"the variables of {name}")
 
 
@@ -95,6 +102,11 @@ async def _stage(
         is_pasted = value is not None and name not in request.values
         if is_pasted and not is_stored and await has_value(deps, state, name, plan.values[name]):
             continue  # the line stays the project's, so that the next deploy may change or remove it
+        if choice.is_confirmed:
+            records = [state.secrets[secret] for secret in (choice.secret, *choice.further)]
+            if confirmed := [StagedSecret(one, as_confirmed(one), ()) for one in records if as_confirmed(one) != one]:
+                staged[name] = confirmed
+            continue
         changes = [(choice.secret, choice.variable), *((secret, None) for secret in choice.further)]
         secrets = [await stage(secret, value, variable) for secret, variable in changes]
         if choice.reserve is not None and (any(secrets) or is_stored or choice.is_fixed):

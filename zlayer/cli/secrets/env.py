@@ -18,7 +18,7 @@ from zlayer.cli.project_folder import read_project
 from zlayer.cli.secrets.secret_input import read_bytes, read_value
 from zlayer.cli.secrets.stored_variables import read_variables, send_variables
 from zlayer.client.api_client import ApiClient
-from zlayer.errors import DeployFailedError, TimedOutError
+from zlayer.errors import ConflictError, DeployFailedError, TimedOutError
 from zlayer.model.security.variables import (
     VARIABLE_NAME,
     VariablesRequest,
@@ -171,7 +171,7 @@ def _change(client: ApiClient, deployment: str, request: VariablesRequest) -> No
     started_at = time.monotonic()
     result = send_variables(client, deployment, request)
     words = f"{deployment} --env {request.environment}" if request.environment else deployment
-    if not result.revisions:
+    if not result.revisions and (result.changed or not result.unchanged):
         names = ", ".join(result.changed)
         click.echo(f"{names}: changed for the next deploy; no service runs now" if names else "nothing has changed")
     failures = []
@@ -185,6 +185,12 @@ def _change(client: ApiClient, deployment: str, request: VariablesRequest) -> No
         click.echo(f"error: {printable(str(failure))}", err=True)
     if failures:
         raise failures[0]
+    if result.unchanged:
+        raise ConflictError(
+            f"the services keep the old value of {printable(', '.join(result.unchanged))}",
+            why="the file has another one, which this command cannot store",
+            fix="follow the warning above",
+        )
 
 
 def _table(views: list[VariableView]) -> Rows:

@@ -50,6 +50,7 @@ from zlayer.control.rollout.images_core import ReferencedImages, referenced_imag
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.variable_state_core import VariableState
 from zlayer.control.secrets.variable_warnings_core import list_warnings
+from zlayer.control.secrets.variables_core import with_variables
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.diagnosis.conditions import Reason
@@ -352,6 +353,12 @@ class Admission:
         """Return the records of all secrets, by name."""
         stored = self._changes.read()
         return {key[0]: record.value for key, record in stored.cache.snapshot(stored.tables.secrets).items()}
+
+    def preview_variables(self, asked: Deployment, submission: Submission) -> tuple[Deployment | None, Deployment]:
+        """Return the deployment's last spec, and `asked` with the stored variables that it would get."""
+        secrets = self.read_secrets() | {one.after.name: one.after for one in submission.secrets}
+        context = read_context(self._changes.read(), asked, secrets, submission)
+        return context.before, with_variables(asked, secrets, context)
 
     def variable_warnings(self, asked: Deployment, submission: Submission | None = None) -> tuple[str, ...]:
         """Return warnings about stored variables that a deploy overrides, removes, or gives to another image."""

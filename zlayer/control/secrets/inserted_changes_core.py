@@ -17,6 +17,8 @@ from zlayer.model.deployment import Service, env_source
 from zlayer.model.security.insertions import Part, Place, Reach, Replacement
 from zlayer.model.security.secrets import SecretRecord, StoredVariable
 
+REPEAT = "repeat this command"
+_PROTECT = f"; then {REPEAT}, so that no ship brings the old value back"
 _MARK = "\0"  # stands for the value
 _IN_USERINFO = rf"://[^/?#\s]*{_MARK}[^/?#\s]*@"
 _LOGIN = re.compile(r"(?i)^\w*(?:pass|pwd|url|uri|dsn|conn)|^a file|^`")  # matches a result of `_list_other_users`
@@ -37,6 +39,9 @@ def choose_inserted(state: VariableState, name: str, value: str, services: Seque
     if fixed := [place for place in places if not place.secret]:
         return _choose_fixed(state, name, fixed)
     if needed := _list_needed_secrets(name, uses, places):
+        if name in state.shipped and _is_shared(state, name, needed):
+            warning = f"{name} has this value already. From now on, no ship brings a former one back"
+            return SecretChoice(secret=needed[0], further=tuple(needed[1:]), is_confirmed=True, warning=warning)
         _check_not_shared(state, name, needed, uses)
         return _choose_own(state, name, value, needed, wanted)
     is_only_stored = stored is not None and not is_in_reserve(stored, state.uses)
@@ -96,7 +101,7 @@ def _choose_fixed(state: VariableState, name: str, fixed: Sequence[Place]) -> Se
     own = _list_own_secrets(state, name, state.uses.get(name, ())) if state.can_insert else []
     if own and name in state.shipped:
         return SecretChoice(secret=own[0], reserve=describe_variable(state, name, (), own, is_fixed=True))
-    protect = "; then repeat this command, so that no ship brings the old value back" if own else ""
+    protect = _PROTECT if own else ""
     raise _refuse_places(name, map(describe_place, fixed), "which only a deploy changes", protect)
 
 
@@ -117,6 +122,12 @@ def _list_needed_secrets(name: str, uses: Sequence[Use], places: Sequence[Place]
     return list(dict.fromkeys(needed))
 
 
+def _is_shared(state: VariableState, name: str, secrets: Sequence[str]) -> bool:
+    """Return whether other variables of the owner, and only of the owner, have these secrets."""
+    is_owners = all(_is_owners(state, secret) for secret in secrets)
+    return is_owners and any(any(_list_other_users(state, name, secret)) for secret in secrets)
+
+
 def _check_not_shared(state: VariableState, name: str, secrets: Sequence[str], uses: Sequence[Use]) -> None:
     """Raise ConflictError if other variables would change, too: equal values share a secret. If a variable with this
     very name is that secret, its clients' logins change with it, and are named."""
@@ -130,7 +141,8 @@ def _check_not_shared(state: VariableState, name: str, secrets: Sequence[str], u
             raise ConflictError(
                 f"{name} is not changed: it is the secret {secret}, as is {list_words(others)}",
                 why="a database, command or file reads it, and variables with equal values share a secret",
-                fix=f"to change them all: zlayer secret rotate {secret}; or change {name} in .env, and ship",
+                fix=f"to change them all: zlayer secret rotate {secret}; or change {name} and each copy of it in .env, "
+                f"and ship{_PROTECT}",
             )
 
 

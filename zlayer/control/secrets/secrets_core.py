@@ -238,6 +238,12 @@ def as_deployed(secret: SecretRecord) -> SecretRecord:
     return msgspec.structs.replace(secret, deployed=(*secret.deployed, secret.version)[-_KNOWN_DEPLOYS:])
 
 
+def as_confirmed(secret: SecretRecord) -> SecretRecord:
+    """Return the record as if an operator had stored its version, which supersedes those of earlier deploys."""
+    earlier = tuple(version for version in secret.deployed if version != secret.version)
+    return msgspec.structs.replace(secret, deployed=earlier or secret.deployed)
+
+
 def is_superseded(secret: SecretRecord, version: int, taken_back: Collection[str]) -> bool:
     """Return whether an operator has replaced this version by hand, so that a deploy must not bring its value back."""
     if secret.name in taken_back and not secret.is_rotated:

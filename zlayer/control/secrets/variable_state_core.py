@@ -80,6 +80,7 @@ class SecretChoice(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""
     further: tuple[str, ...] = ()  # secrets that get the same value
     reserve: StoredVariable | None = None  # a stored copy of the value of the name's own secret
+    is_confirmed: bool = False  # the secrets have the value from a deploy; it becomes the operator's
 
     @property
     def is_fixed(self) -> bool:

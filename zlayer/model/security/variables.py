@@ -84,6 +84,7 @@ class VariablesResult(msgspec.Struct, frozen=True, kw_only=True):
     revisions: tuple[VariablesRevision, ...] = ()  # none if no running service gets the variables
     warnings: tuple[str, ...] = ()
     versions: dict[str, int] = {}  # of the secrets with the new values, by name
+    unchanged: tuple[str, ...] = ()  # skipped keys and passwords of `dotenv` that differ from the running ones
 
 
 class VariableView(msgspec.Struct, frozen=True, kw_only=True):
