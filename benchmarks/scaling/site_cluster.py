@@ -16,6 +16,7 @@ from benchmarks.children import child, load_tool, load_tools, output_of, wait_un
 from benchmarks.scaling.loads import THREADS
 from benchmarks.scaling.real import app_deployment
 
+NO_LOSS = (0, 1)  # percent of the packets, and the length of a burst
 RTT_MS = 80
 WORK_MS = 20
 CAPACITY_RPS = THREADS * 1000 / WORK_MS  # of a site
@@ -65,7 +66,7 @@ def _far_link(one: Machine, other: Machine, rtt_ms: int) -> Iterator[None]:
     name = f"zl-far{one.number}{other.number}"
     log = one.base / f"{name}.log"
     log.write_text("")
-    words = (name, one.space.pid, other.space.pid, _MBIT, rtt_ms, rtt_ms)
+    words = (name, one.space.pid, other.space.pid, _MBIT, rtt_ms, rtt_ms, *NO_LOSS)
     with child(["nice", "-n", "-15", load_tool("link"), *map(str, words)], log):
         wait_until(lambda: "ready" in log.read_text(), "the link", log)
         for own, peer in ((one, other), (other, one)):
