@@ -58,6 +58,9 @@ async def check_returning_values(
         for name in service.secrets.keys() & own.keys():
             if own[name].version not in own[name].deployed:
                 replaced.pop(kept[name].get(own[name].version, ""), None)
+    for name, value in sent.items():  # the secret's own rules have accepted it, as for a return to the file's default
+        if value in replaced and replaced[value].name == name:
+            del replaced[value]
     successors = {kept[one.name].get(one.version, "") for one in replaced.values()}
     longer = [new for new in successors if new not in replaced and any(old in new for old in replaced)]
     present = set(_find_values(running, replaced, longer))
