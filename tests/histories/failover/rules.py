@@ -239,7 +239,7 @@ def find_overlaps(acks: Iterable[Ack], thawed_at: Iterable[float]) -> Iterator[A
 
 def check_one_at_a_time(world: World, episode: Episode) -> Iterator[str]:
     acks, beats = ([one for one in ones if one.at > episode.begun_at] for ones in (world.acks, world.beats))
-    if episode.has("reset_system") and episode.has(*DISK_FAULTS):
+    if episode.has("reset_system") and episode.has("isolate", *DISK_FAULTS):
         acks = []  # the exception of the guide: the user has ended the waiting of a database that cannot be stopped
     for ack in find_overlaps(acks, () if promises_no_loss(world, episode) else world.thawed_at):
         yield f"two primaries acknowledge commits: {ack}"
