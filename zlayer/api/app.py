@@ -41,6 +41,7 @@ from zlayer.api.routes.plan import make_plan
 from zlayer.api.routes.problem_list import list_problems
 from zlayer.api.routes.proxy import PROXY_ROUTES
 from zlayer.api.routes.replicas import get_ports, get_replicas
+from zlayer.api.routes.repos import RepoRoutes
 from zlayer.api.routes.rollouts import ROLLOUT_ROUTES
 from zlayer.api.routes.secrets import SecretRoutes
 from zlayer.api.routes.services import ServiceRoutes
@@ -71,6 +72,7 @@ ROUTES: tuple[Any, ...] = (
     *FILE_ROUTES,
     *IMAGE_ROUTES,
     BuildRoutes,
+    RepoRoutes,
     *CERTIFICATE_ROUTES,
     SecretRoutes,
     list_variables,

@@ -22,6 +22,7 @@ from zlayer.control import (
 )
 from zlayer.control.certificates import Certificates
 from zlayer.control.problems.problems import Problems
+from zlayer.control.repos.requests import Repos
 from zlayer.control.scheduler import NodeChanges
 from zlayer.data import Data
 from zlayer.link import Nodes
@@ -86,6 +87,7 @@ class ServerDeps(msgspec.Struct, frozen=True, kw_only=True):
     data: Data
     notices: NoticeTargets
     problems: Problems | None = None  # None: a program that was written for an earlier release
+    repos: Repos | None = None  # likewise
 
     ask_sites: Callable[[Deployment], Awaitable[dict[str, int]]] | None = None  # None: no loop judges sites
 

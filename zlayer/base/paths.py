@@ -176,6 +176,16 @@ class Paths(msgspec.Struct, frozen=True):
         return self.agent / "restored.json"
 
     @property
+    def repo_image(self) -> Path:
+        """The OCI layout with the image of the jobs that deploy from repositories."""
+        return self.run / "repo-image"
+
+    @property
+    def repo_polls(self) -> Path:
+        """Has a folder with the key of each poll of a repository that runs."""
+        return self.run / "repo-polls"
+
+    @property
     def later_backups(self) -> Path:
         """Marks a restored state, until the backup targets were searched for backups of data that are newer."""
         return self.agent / "later-backups"

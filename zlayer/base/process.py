@@ -126,6 +126,7 @@ async def run(
     pass_fds: Sequence[int] = (),
     fix: str = "",
     is_vital: bool = False,
+    cwd: Path | None = None,
 ) -> Finished:
     """Run a short-lived tool, and return its exit code and output (each stream is cut at 1 MiB).
 
@@ -144,6 +145,7 @@ async def run(
                 stdout=out.writer,
                 stderr=err.writer,
                 env=env,
+                cwd=cwd,
                 pass_fds=pass_fds,
                 is_vital=is_vital,
             )

@@ -19,6 +19,7 @@ COMMANDS: Table = {
     "doctor": ("zlayer.cli.doctor.doctor:doctor", "Check this machine, and show how to fix problems."),
     "deploy": ("zlayer.cli.app.deploy:deploy", "Deploy a file and wait until it is ready."),
     "ship": ("zlayer.cli.ship.ship:ship", "Build from source, send the images, deploy, and print the URL."),
+    "repo": ("zlayer.cli.repo.repo:repo", "Let the server deploy each push to a git repository."),
     "plan": ("zlayer.cli.app.plan:plan", "Show what deploying a file would do."),
     "status": ("zlayer.cli.status.status:status", "Show problems, services and their addresses."),
     "top": ("zlayer.cli.status.top:top", "Show a live overview: requests, latency, replicas."),
@@ -100,7 +101,7 @@ MOST_USED = (
 )
 GROUPS = {  # of `zlayer --help`; commands without a group are listed at the end
     "Observe": ("top", "get", "describe", "events", "notify", "attach", "proxy", "cache"),
-    "Change": ("start", "stop", "freeze", "thaw", "maintenance", "run", "cron", "cp", "port-forward"),
+    "Change": ("repo", "start", "stop", "freeze", "thaw", "maintenance", "run", "cron", "cp", "port-forward"),
     "Files": ("validate", "spec", "convert", "import", "export"),
     "Images": ("images", "push", "login", "logout"),
     "Data": ("db", "volume", "secret", "backup", "restore", "keys"),

@@ -1,7 +1,7 @@
 """Parses files with environment variables as compose does: `.env` and the files in `env_file`."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -10,6 +10,7 @@ from zlayer.errors import SpecError
 
 _STATEMENT = re.compile(r"(?:export[ \t]+)?(?P<name>[A-Za-z_][\w.\-\[\]]*)[ \t]*(?:[=:][ \t]*|(?=\n|#|$))", re.ASCII)
 _QUOTED = re.compile(r"""(?P<quote>["'])(?P<text>(?:\\.|(?!(?P=quote)).)*)(?P=quote)[ \t]*(?=\n|#|$)""", re.DOTALL)
+_REFERENCE = re.compile(r"\$\{?([A-Za-z_]\w*)", re.ASCII)
 _SPACE = re.compile(r"\s*(?:#[^\n]*\s*)*")
 _ESCAPE = re.compile(r"\\([abfnrtv$\"\\]|0[0-7]{0,3})")
 _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "$": "$$"}
@@ -48,18 +49,13 @@ def read_env_file(
     `if_empty` returns the value for a name whose own is empty. `on_written` gets each name with its text before
     variables are replaced; that is empty if there was none to replace.
     """
-    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
-    if "\n" not in text:  # lines that end with CR alone would become one comment, or one password
-        text = text.replace("\r", "\n")
+    text = _with_line_feeds(text)
     found: dict[str, str | None] = {}
     values: dict[str, str] = {}
     scope = (variables or Variables({})).overridden_by(values)
     at, chars = _start(text, 0), 0
     while at < len(text):
-        statement = _STATEMENT.match(text, at)
-        if statement is None:
-            why = "it is neither NAME=VALUE nor a comment"
-            raise SpecError("invalid line", where=_place(source, text, at), why=why, fix="correct the line")
+        statement = _read_statement(text, at, source)
         name, at = statement["name"], statement.end()
         if name in found:
             on_repeat(name)
@@ -78,6 +74,44 @@ def read_env_file(
     return found
 
 
+class Statement(msgspec.Struct, frozen=True):
+    """One variable of a file. `value` is as written, without its quotes."""
+
+    name: str
+    value: str
+    text: str
+
+
+def list_statements(text: str, source: str) -> list[Statement]:
+    """Return the statements of a file without replacing variables in them. Raises SpecError, as `read_env_file`."""
+    text, statements = _with_line_feeds(text), []
+    at = _start(text, 0)
+    while at < len(text):
+        statement = _read_statement(text, at, source)
+        if quoted := _QUOTED.match(text, statement.end()):
+            value, end = quoted["text"], quoted.end()
+        else:
+            rest = text[statement.end() :].partition("\n")[0]
+            value, end = re.split(r"\s#", rest, maxsplit=1)[0].rstrip(), statement.end() + len(rest)
+        statements.append(Statement(statement["name"], value, text[at:end]))
+        at = _start(text, end)
+    return statements
+
+
+def without_names(text: str, replaced: Collection[str], lacking: Collection[str], source: str) -> str:
+    """Return a file without the variables that another one sets, or whose values are `lacking`. A value that refers to
+    a lacking one is left out, too. Raises SpecError."""
+    unknown, kept = set(lacking), []
+    for statement in list_statements(text, source):
+        if statement.name in replaced:
+            continue
+        if statement.name in unknown or not unknown.isdisjoint(_REFERENCE.findall(statement.value)):
+            unknown.add(statement.name)
+        else:
+            kept.append(f"{statement.text}\n")
+    return "".join(kept)
+
+
 def write_env_line(name: str, value: str) -> str:
     """Return a line that `read_env_file` reads as this value."""
     text = re.sub(r'[\\"$]', r"\\\g<0>", value).replace("\r", "\\r").replace("\n", "\\n")
@@ -92,6 +126,21 @@ def read_raw_env_file(text: str) -> dict[str, str | None]:
         if name and not name.startswith("#"):
             found[name] = value if equals else None
     return found
+
+
+def _with_line_feeds(text: str) -> str:
+    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
+    # Lines that end with CR alone would become one comment, or one password
+    return text if "\n" in text else text.replace("\r", "\n")
+
+
+def _read_statement(text: str, at: int, source: str) -> re.Match[str]:
+    """Return the name at `at`, with its equals sign."""
+    statement = _STATEMENT.match(text, at)
+    if statement is None:
+        why = "it is neither NAME=VALUE nor a comment"
+        raise SpecError("invalid line", where=_place(source, text, at), why=why, fix="correct the line")
+    return statement
 
 
 def _value(text: str, at: int, scope: Variables, source: str) -> tuple[Filled, str, int]:

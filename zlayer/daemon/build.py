@@ -24,6 +24,7 @@ from zlayer.control.members import (
     select_store,
 )
 from zlayer.control.problems.problems import Problems
+from zlayer.control.repos.requests import Repos
 from zlayer.control.rollout.site_checks import ask_before
 from zlayer.control.scheduler import NodeChanges
 from zlayer.daemon.addresses import ranked
@@ -97,6 +98,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     data: Data
     notices: NoticeTargets
     problems: Problems
+    repos: Repos
     restored: RestoredOrders
     authority: MemberAuthority | None  # None for a single server
     member: MemberAddress | None  # None for a single server
@@ -169,7 +171,8 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
     )
     data = build_data(tables, admission, backups, data_parts)
     notices = NoticeTargets(tables, cache, certificates.sealer, clock, record.name)
-    problems = build_problems(node, tables, cache, deployments, certificates, data, notices)
+    repos = Repos(tables, cache, certificates.sealer, clock, is_rehearsal=config.is_rehearsal)
+    problems = build_problems(node, tables, cache, deployments, certificates, data, notices, repos)
     return Server(
         node=node,
         store=store,
@@ -196,6 +199,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         data=data,
         notices=notices,
         problems=problems,
+        repos=repos,
         restored=restored,
         authority=follow_authority(store, tables, certificates.sealer, clock, config.store),
         clocks=ServerClocks(tables, cache, clock, record.id),
@@ -249,6 +253,7 @@ def deps_of(server: Server) -> ServerDeps:
         data=server.data,
         notices=server.notices,
         problems=server.problems,
+        repos=server.repos,
         cluster_nodes=ClusterNodes(server.tables, server.cache, node.clock, node.config, container_range),
         join_tokens=server.enrolling.tokens,
         open_join_listener=server.enrolling.listener.wait_until_open,

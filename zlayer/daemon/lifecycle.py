@@ -219,7 +219,7 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
                 loops |= {"member of the store": server.member.turn, "clocks": server.clocks.turn}
             for name in _NOT_IN_REHEARSAL if node.config.is_rehearsal else ():
                 loops.pop(name, None)
-            leading = supervise("leader", partial(lead, server), node.clock, server.leader_loop)
+            leading = supervise("leader", partial(lead, server, app), node.clock, server.leader_loop)
             group.create_task(leading, name="leader")
             for name, turn in loops.items():
                 group.create_task(supervise(name, turn, node.clock, node.config.loop), name=name)

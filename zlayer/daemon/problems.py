@@ -9,6 +9,7 @@ from zlayer.control.certificates import Certificates
 from zlayer.control.problems.access_core import find_ending_authority, find_ending_keys
 from zlayer.control.problems.kinds_core import Problem
 from zlayer.control.problems.problems import Problems, ProblemSources
+from zlayer.control.repos.requests import Repos
 from zlayer.daemon.node import Node
 from zlayer.data import Data, find_image_problems
 from zlayer.observability.notifications import NoticeTargets
@@ -23,6 +24,7 @@ def build_problems(
     certificates: Certificates,
     data: Data,
     notices: NoticeTargets,
+    repos: Repos | None = None,
 ) -> Problems:
     """Create the list of a server. Does no I/O."""
     sources = ProblemSources(
@@ -36,6 +38,7 @@ def build_problems(
             *([data.listings.find_forks] if data.listings else ()),
             *([data.recovery_plans.find_unmounted] if data.recovery_plans else ()),
             *([data.recovery_plans.unused.find_problems] if data.recovery_plans else ()),
+            *([repos.find_problems] if repos else ()),
             partial(_find_ending_access, tables, cache, node.clock),
             *([partial(find_image_problems, tables, cache, data.uploads, node.clock)] if data.uploads else ()),
         ],

@@ -495,6 +495,12 @@ class CheckOrders(Call[None], frozen=True, kw_only=True):
     """Fail if the node does not apply its orders, as after a restore of the state until an operator confirms it."""
 
 
+class FindMissingPrograms(Call[tuple[str, ...]], frozen=True, kw_only=True):
+    """Answered by those of the programs that the machine lacks."""
+
+    names: tuple[str, ...]
+
+
 class CountOffline(Call[int], frozen=True, kw_only=True):
     """Count the refused packets of offline containers. Answered by their number."""
 

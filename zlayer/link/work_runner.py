@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shutil
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -214,6 +215,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.check_folder(volume)
             case w.CheckOrders():
                 pass  # `do` has checked it
+            case w.FindMissingPrograms(names=names):
+                yield msgspec.json.encode([name for name in names if shutil.which(name) is None])
             case w.CountOffline():
                 if self.count_offline is None:
                     raise NotServedError("this process has no network")

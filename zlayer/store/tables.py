@@ -41,6 +41,7 @@ from zlayer.model.records import (
     ScaleRecord,
     VirtualAddress,
 )
+from zlayer.model.repos.records import RepoRecord, RunLog
 from zlayer.model.security.access import (
     AccessSigningRecord,
     AccessTokenRecord,
@@ -175,6 +176,8 @@ class Tables:
         self.notice_targets = Records(store, "notices/targets", NoticeTarget)
         self.notice_problems = Records(store, "notices/open", OpenProblem)
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
+        self.repos = Records(store, "repos/sources", RepoRecord)
+        self.repo_logs = Records(store, "repos/logs", RunLog)
         self.problems = Records(store, "problems", ProblemRecord)
         self.dns_hosts = Records(store, "dns/hosts", DnsHostRecord)
         self.dns_reports = Records(store, "dns/reports", AddressReport)
@@ -253,6 +256,7 @@ class Tables:
             self.notice_targets,
             self.notice_problems,
             self.notice_deliveries,
+            self.repos,
             self.problems,
             self.dns_hosts,
             self.dns_reports,

@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any
+from urllib.parse import unquote_plus
 
 from litestar import Request
 
@@ -13,6 +14,8 @@ from zlayer.data import restored_name
 from zlayer.errors import ForbiddenError, NotFoundError, UnauthorizedError
 from zlayer.link.in_process import FORWARDED_CALLER
 from zlayer.model.deployment import Deployment
+from zlayer.model.repos.records import JOB_PREFIX
+from zlayer.model.security.access import Role
 from zlayer.model.storage.roles import find_original, role_of
 from zlayer.security.access import EVERYBODY, PRINCIPAL, ROLES, Principal
 from zlayer.spec import parse_reference
@@ -42,6 +45,7 @@ def authorize(request: Request[Any, Any, Any]) -> None:
     if any("/" in entry for entry in principal.previews) and not has_preview(request, principal.deployments[0]):
         why = f"this token is for a preview, and the deployment {principal.deployments[0]} is none"
         raise ForbiddenError(f"{principal.name} may not do this", why=why, fix="give the branch another name")
+    _check_not_job(request)
     if not principal.may(role) and not (principal.previews and opt.get("previews")):
         raise ForbiddenError(
             f"{principal.name} may not do this",
@@ -50,6 +54,24 @@ def authorize(request: Request[Any, Any, Any]) -> None:
         )
     if principal.deployments:
         check_deployment(request, _deployment_of(request, opt.get("scope", "")))
+
+
+def _check_not_job(request: Request[Any, Any, Any]) -> None:
+    """Raise NotFoundError if a request names the job of a repository. A command in it would get the run's rights."""
+    scope = request.scope
+    if JOB_PREFIX in f"{scope['path']} {unquote_plus(scope['query_string'].decode('latin-1'))}".lower():
+        raise NotFoundError("the jobs of repositories have no routes", fix="zlayer repo logs NAME")
+
+
+def check_role_of(request: Request[Any, Any, Any], role: Role, action: str) -> None:
+    """Raise ForbiddenError unless the caller has a role that one case of a route needs."""
+    principal = request.scope.get(PRINCIPAL)
+    if isinstance(principal, Principal) and not principal.may(role):
+        raise ForbiddenError(
+            f"{principal.name} may not {action}",
+            why=f"it requires the role {role}",
+            fix=f"{_command_for_rights(principal)} --role {role}",
+        )
 
 
 def check_deployment(request: Request[Any, Any, Any], name: str | None) -> None:

@@ -61,7 +61,7 @@ def _explain_failure(path: Path, exc: OSError) -> str:
     return exc.strerror or str(exc)
 
 
-class _QuietServer(uvicorn.Server):
+class QuietServer(uvicorn.Server):
     """uvicorn without signal handlers, which the process installs itself, and without polling.
 
     uvicorn checks ten times a second whether to stop. That was most of the CPU time of an idle node.
@@ -104,7 +104,7 @@ async def serve_app(app: ApiMiddleware, listener: socket.socket, limits: ApiLimi
         timeout_graceful_shutdown=max(1, round(limits.shutdown_grace_s)),  # uvicorn accepts whole seconds only
         timeout_keep_alive=75,
     )
-    server = _QuietServer(config)
+    server = QuietServer(config)
     serving = asyncio.create_task(server.serve(sockets=[listener]), name="api listener")
     try:
         await asyncio.shield(serving)  # a cancelled `serve` would leave its connections open

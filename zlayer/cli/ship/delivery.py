@@ -20,6 +20,7 @@ from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.files_at_risk import stop_for_files
 from zlayer.cli.ship.git_note import git_note, is_behind, name_project
+from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.cli.ship.older_servers import SeparateSecrets
 from zlayer.cli.ship.plan_summary import describe_changes, name_secrets
@@ -125,6 +126,7 @@ class Delivery:
         with nullcontext() if self._separate is None else self._separate.created(self._secrets):
             if self._is_project or self._dialog.can_ask:
                 plan = self.plan()
+                consent.revision = current_hooks().review(self.source, plan)
                 self._confirm_project(plan)
                 printed = self._review_files(plan)
                 consent.review(plan, name_secrets(plan, self.source, "changed"))

@@ -15,6 +15,7 @@ from zlayer.cli.ship.builders import Builder, BuiltImage
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import context_warning
 from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.node_builder import choose_builder
 from zlayer.cli.ship.orders import image_name, make_order, shared_builds
 from zlayer.client.api_client import ApiClient
@@ -77,10 +78,12 @@ class ImageBuilds:
         opened: ExitStack,
     ) -> BuiltImage:
         if self._builder is None:
+            current_hooks().before_build()
             self._builder = choose_builder(self._client, self._wanted)
         started_at, earlier_export_s = time.monotonic(), self._builder.export_s
         with tempfile.TemporaryDirectory(prefix="zlayer-secrets-", dir=self._builder.scratch) as secrets:
-            order = make_order(name, build, folder, platforms, Path(secrets), self._variables)
+            with current_hooks().with_values():
+                order = make_order(name, build, folder, platforms, Path(secrets), self._variables)
             warnings = context_warning(order.context, str(order.file)), secrets_warning(order, self._secret_files)
             for warning in warnings:
                 if warning and warning not in self._warnings:

@@ -7,6 +7,7 @@ from typing import NamedTuple, cast
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
+from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.kinds.kind import Kind, NewProject, Reading
 from zlayer.cli.spec.files import display_name, read_bytes
 from zlayer.client.api_client import ApiClient
@@ -55,7 +56,8 @@ def find_file(asked: Path | None) -> Path:
 def read_project(reading: Reading) -> Source:
     """Return the project's deployment file, and print its remarks. Raises ZlayerError."""
     rows = (row for row in reversed(KINDS) if reading.find_hosts is not None or not row.needs_ship)
-    project = next(found for row in rows if (found := row.load().read(reading)) is not None)
+    with current_hooks().with_values():
+        project = next(found for row in rows if (found := row.load().read(reading)) is not None)
     if isinstance(project, NewProject):
         from zlayer.cli.ship.new_project import complete_project  # slow to import
 

@@ -25,6 +25,7 @@ from zlayer.cli.ship.deployment_file import CorrectedError, Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.files_at_risk import RefusedFilesError
 from zlayer.cli.ship.git_note import git_branch
+from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.orders import shared_builds
@@ -186,7 +187,7 @@ def ship(
             if look is not None:
                 look.source = source
     finally:
-        if is_deployed and first.made_from is not None:
+        if is_deployed and first.made_from is not None and not current_hooks().is_on_server:
             dialog.say(_describe_written(first, first.made_from))
 
 

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 
 from zlayer.base.firewall_ports import parse_closed_ports
 from zlayer.cli.public_address import address_from_here, host_from_here, public_address
+from zlayer.cli.ship.hooks import current_hooks
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import EndpointView, NodeView, ServiceDetails
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
@@ -36,6 +37,8 @@ def site_warnings(client: ApiClient, services: Iterable[ServiceDetails]) -> Iter
                 channel = socket.create_connection((address, port), CONNECT_S)
             except OSError as exc:
                 closed.add(endpoint.public_address)
+                if current_hooks().is_on_server:  # behind NAT, a server may not reach its own public address
+                    continue
                 why = f"{address} port {port}: {exc.strerror or exc}"
                 yield f"{url} cannot be reached from here ({why}). Try: {_advise_on_port(client, port)}"
                 continue

@@ -296,6 +296,7 @@ class SecretSealer:
             tables.data_targets,
             tables.authority_change,
             tables.notice_targets,
+            tables.repos,
             tables.seal_check,
         )
 

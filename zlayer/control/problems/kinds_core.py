@@ -94,6 +94,8 @@ KINDS: Mapping[str, Kind] = {
     "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
     "downtime": Kind("", is_repeated=False),
     "run": Kind("the run {} has ended"),
+    "push": Kind("pushes to {} are deployed again", "service_after_s", has_good=True),
+    "push-warning": Kind("", is_repeated=False),
     "key": Kind("the key {} needs no attention any more", is_repeated=False),
 }
 

@@ -73,6 +73,7 @@ class Problems:
             *(tables.deployments, tables.scale, tables.rollouts, tables.pauses, tables.allocations, tables.status),
             *(tables.jobs, tables.runs, tables.nodes, tables.outages, tables.certificates, tables.hosts),
             *(tables.backups, tables.data_plans, tables.data_targets, tables.volume_copies, tables.notice_targets),
+            tables.repos,
             *(tables.data_continuous, tables.volume_formers),
         )
 

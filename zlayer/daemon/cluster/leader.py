@@ -8,6 +8,7 @@ from typing import TypeAlias
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from zlayer.api import ApiMiddleware
 from zlayer.base.aio import supervise
 from zlayer.base.clock import Clock, WallClock, round_to_second
 from zlayer.config import Config
@@ -19,6 +20,7 @@ from zlayer.daemon.addresses import advertised
 from zlayer.daemon.build import Server
 from zlayer.daemon.cluster.editions import raise_edition
 from zlayer.daemon.node import trace_resource
+from zlayer.daemon.repos import repo_loop
 from zlayer.model.election import LeaderRecord
 from zlayer.node.agent.health.first_request import ask_site
 from zlayer.observability import DeployTraces, PostDeployTraces, TraceSender
@@ -31,13 +33,14 @@ DISK_CHECK_S = 3.0
 Turns: TypeAlias = Mapping[str, Callable[[], Awaitable[None]]]
 
 
-async def lead(server: Server) -> None:
-    """One turn of a loop: wait until no other server leads, then run the deciding loops until another one does."""
+async def lead(server: Server, api: ApiMiddleware | None = None) -> None:
+    """One turn of a loop: wait until no other server leads, then run the deciding loops until another one does.
+    Without `api`, repositories are not followed."""
 
     node = server.node
 
     async def work(store: Store) -> None:
-        loops = run_deciding_loops(store, server.cache, node.clock, node.config, _other_loops(server, store))
+        loops = run_deciding_loops(store, server.cache, node.clock, node.config, _other_loops(server, store, api))
         async with asyncio.TaskGroup() as group:
             deciding = group.create_task(loops, name="deciding loops")
             while not _should_yield(server):
@@ -97,7 +100,7 @@ def notice_loop(server: Server, tables: Tables) -> NoticeLoop:
     )
 
 
-def _other_loops(server: Server, store: Store) -> Turns:
+def _other_loops(server: Server, store: Store, api: ApiMiddleware | None) -> Turns:
     """Return the other loops that must run only once in a cluster."""
     node, tables = server.node, Tables(store)
     changed = server.cache.changed(tables.nodes, tables.edition)
@@ -111,6 +114,8 @@ def _other_loops(server: Server, store: Store) -> Turns:
     }
     if node.config.is_rehearsal:
         return turns
+    if api is not None:
+        turns["repositories"] = repo_loop(server, store, api)
     addresses = partial(advertised, node.config)
     records = HostRecords(tables, server.cache, server.certificates.zones, node.clock, node.record.id, addresses)
     turns |= {"served addresses": records.follow, "DNS records": records.write}

@@ -13,6 +13,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.paths import Paths
 from zlayer.config import Config
+from zlayer.control.repos.follow_core import after_recovery
 from zlayer.data.backups.data_core import unprotected_services
 from zlayer.data.backups.recovery_plan_core import list_written
 from zlayer.data.state.folders_core import FolderFacts, find_saved_bytes, lacks_data
@@ -121,6 +122,8 @@ async def adapt_state(
         await _write(store, await _note_unused(tables, prepared, lineage, now), limits.batch_operations)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
+        repos = [tables.repos.op_put(one.key, after_recovery(one.value, now)) for one in await tables.repos.all()]
+        await _write(store, repos, 1)  # their kept files may fill a transaction
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)

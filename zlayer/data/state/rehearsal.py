@@ -19,6 +19,7 @@ async def leave_production(tables: Tables, node: NodeId) -> list[Operation]:
     deleted: tuple[Records[Any], ...] = (
         *(tables.notice_targets, tables.tokens, tables.outages, tables.image_uploads, tables.data_plans),
         *(tables.standbys, tables.volume_copies, tables.volume_moves, tables.volume_formers),
+        *(tables.repos, tables.repo_logs),
     )
     writes: list[Operation] = [table.op_delete(one.key) for table in deleted for one in await table.all()]
     writes += [tables.nodes.op_delete(one.key) for one in await tables.nodes.all() if one.value.id != node]

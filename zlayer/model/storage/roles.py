@@ -1,7 +1,7 @@
 """The role of a deployment, and what each role gets.
 
-Besides users' apps and their previews, zlayer deploys standbys, restored copies and temporary servers. A loop over
-deployments asks `treatment_of`, so that it forgets none of them.
+Besides users' apps and their previews, zlayer deploys standbys, restored copies, temporary servers and the jobs of
+repositories. A loop over deployments asks `treatment_of`, so that it forgets none of them.
 """
 
 from collections.abc import Mapping
@@ -11,10 +11,12 @@ from typing import Literal
 import msgspec
 
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.repos.records import is_job_name
 from zlayer.model.storage.data import is_temporary
 
-# copy: made by `zlayer restore --beside`. temporary: a restore test, a seed, or the server of a restore or upgrade
-DeploymentRole = Literal["app", "preview", "standby", "copy", "temporary"]
+# copy: made by `zlayer restore --beside`. temporary: a restore test, a seed, or the server of a restore or upgrade.
+# ship: the job of one deploy from a repository
+DeploymentRole = Literal["app", "preview", "standby", "copy", "temporary", "ship"]
 
 
 class Treatment(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +48,7 @@ TREATMENTS: Mapping[DeploymentRole, Treatment] = MappingProxyType(
         "standby": Treatment(is_listed=True, is_lasting=True, has_image_checks=True),
         "copy": Treatment(is_listed=True, is_lasting=True, has_image_checks=True),
         "temporary": Treatment(),
+        "ship": Treatment(),
     }
 )
 
@@ -53,6 +56,8 @@ TREATMENTS: Mapping[DeploymentRole, Treatment] = MappingProxyType(
 def role_of(spec: Deployment) -> DeploymentRole:
     """Return the role that the stored fields show. Before 0.7.0, the servers of restores and upgrades had no label, and
     count as copies."""
+    if is_job_name(spec.name):
+        return "ship"
     if is_temporary(spec):
         return "temporary"
     if any(service.copy_of for service in spec.services.values()):

@@ -1,0 +1,81 @@
+"""What a run adds to `zlayer ship`: the question about the plan, the care of a push, and the choice of a builder."""
+
+import contextlib
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from zlayer.cli.app.plan import show_plan
+from zlayer.cli.confirm import confirm
+from zlayer.cli.repo.job.errors import NeedsPersonError
+from zlayer.cli.repo.job.leader import Leader
+from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.node_builder import PATH as BUILDS
+from zlayer.cli.ship.orders import shared_builds
+from zlayer.client.api_client import ApiError, node_path
+from zlayer.errors import NotFoundError
+from zlayer.model.api import LabelRequest
+from zlayer.model.builds import BuilderView
+from zlayer.model.plan import PlanView
+from zlayer.model.repos.api import PUSH_IS_ROOT
+from zlayer.model.repos.job import Planned
+
+
+class Review:
+    """The hooks of one run. `is_committed`: tells whether the repository has a file."""
+
+    def __init__(self, leader: Leader, is_committed: Callable[[Path], bool]) -> None:
+        self._leader, self._order = leader, leader.order
+        self._is_committed = is_committed
+        self.name = leader.order.name
+        self.branch = leader.order.branch
+        self._is_agreed = False
+
+    def review(self, source: Source, plan: PlanView) -> int | None:
+        """See `ShipHooks.review`. Raises NeedsPersonError, ApiError, and the errors of `confirm`."""
+        order = self._order
+        self._leader.send(Planned(deployment=plan.deployment, has_own_file=self._is_committed(source.path)))
+        self.name = plan.deployment
+        if order.is_push:
+            if reasons := list_waiting_reasons(source, plan):
+                raise NeedsPersonError("the push needs a person's consent", why="; ".join(reasons))
+            return None
+        if self._is_agreed:  # `ship` plans again after a correction, to which the person has agreed
+            return plan.revision
+        show_plan(plan, "text")
+        question = f"Deploy {plan.deployment}?"
+        if order.checks_push:
+            if shared_builds(source.parse()):
+                click.echo(PUSH_IS_ROOT, err=True)
+            question = f"Deploy it, and then each push to {self.branch}?"
+        if order.options.can_answer:  # as with `ship`, a script needs --yes only for a loss
+            confirm(question, yes=order.options.yes)
+        self._is_agreed = True
+        return plan.revision
+
+    def ensure_builder(self) -> None:
+        """See `ShipHooks.before_build`. Only an admin's own answer makes a node a builder. Raises NotFoundError."""
+        client, node = self._leader.api, self._order.node
+        with contextlib.suppress(ApiError):
+            client.get(f"{BUILDS}/builder", BuilderView)
+            return
+        if self._order.is_admin and sys.stdin.isatty():
+            click.echo(f"The cluster has no builder. {PUSH_IS_ROOT}", err=True)
+            click.echo("A separate node is safer: zlayer machine add root@HOST --label builder=yes", err=True)
+            if click.confirm(f"Make {node} a builder?", err=True):
+                client.raw("POST", node_path(node, "/labels"), body=LabelRequest(labels={"builder": "yes"}))
+                return
+        raise NotFoundError(
+            "the project has to be built, and no builder node answers",
+            why=PUSH_IS_ROOT,
+            fix=f"zlayer node label {node} builder=yes; or: zlayer machine add root@HOST --label builder=yes",
+        )
+
+
+def list_waiting_reasons(source: Source, plan: PlanView) -> list[str]:
+    """Return what a push must not do unseen: every loss of the plan, except the removal of a service."""
+    services = source.parse().services
+    losses = [loss.what for loss in plan.losses if loss.kind != "service" or loss.name in services or loss.confirmed_by]
+    return list(dict.fromkeys([*losses, *(risk.what for risk in plan.files)]))
