@@ -37,6 +37,8 @@ setup-long: # further requirements of the tests marked `long`
 	    npm install --silent --prefix build/http-cache-tests --no-audit --no-fund --ignore-scripts http-cache-tests@0.4.5 node-fetch@2
 	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/socket.io/node_modules/socket.io ] || ! command -v npm >/dev/null || \
 	    npm install --silent --prefix build/socket.io --no-audit --no-fund --ignore-scripts socket.io@4.8.1 socket.io-client@4.8.1
+	@[ -x build/gitea/bin/gitea ] || ! command -v micromamba >/dev/null || \
+	    micromamba create -q -y -p build/gitea -c conda-forge gitea
 	@[ -x build/oauth2-proxy/bin/oauth2-proxy ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/oauth2-proxy -c conda-forge oauth2-proxy=7.15
 

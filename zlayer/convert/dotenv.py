@@ -10,7 +10,6 @@ from zlayer.errors import SpecError
 
 _STATEMENT = re.compile(r"(?:export[ \t]+)?(?P<name>[A-Za-z_][\w.\-\[\]]*)[ \t]*(?:[=:][ \t]*|(?=\n|#|$))", re.ASCII)
 _QUOTED = re.compile(r"""(?P<quote>["'])(?P<text>(?:\\.|(?!(?P=quote)).)*)(?P=quote)[ \t]*(?=\n|#|$)""", re.DOTALL)
-_REFERENCE = re.compile(r"\$\{?([A-Za-z_]\w*)", re.ASCII)
 _SPACE = re.compile(r"\s*(?:#[^\n]*\s*)*")
 _ESCAPE = re.compile(r"\\([abfnrtv$\"\\]|0[0-7]{0,3})")
 _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "$": "$$"}
@@ -49,7 +48,7 @@ def read_env_file(
     `if_empty` returns the value for a name whose own is empty. `on_written` gets each name with its text before
     variables are replaced; that is empty if there was none to replace.
     """
-    text = _with_line_feeds(text)
+    text = with_line_feeds(text)
     found: dict[str, str | None] = {}
     values: dict[str, str] = {}
     scope = (variables or Variables({})).overridden_by(values)
@@ -74,42 +73,25 @@ def read_env_file(
     return found
 
 
-class Statement(msgspec.Struct, frozen=True):
-    """One variable of a file. `value` is as written, without its quotes."""
-
-    name: str
-    value: str
-    text: str
-
-
-def list_statements(text: str, source: str) -> list[Statement]:
-    """Return the statements of a file without replacing variables in them. Raises SpecError, as `read_env_file`."""
-    text, statements = _with_line_feeds(text), []
+def without_names(text: str, names: Collection[str], source: str) -> str:
+    """Return the other statements of a file, as they are written. Raises SpecError, as `read_env_file` does."""
+    text, kept = with_line_feeds(text), []
     at = _start(text, 0)
     while at < len(text):
         statement = _read_statement(text, at, source)
-        if quoted := _QUOTED.match(text, statement.end()):
-            value, end = quoted["text"], quoted.end()
-        else:
-            rest = text[statement.end() :].partition("\n")[0]
-            value, end = re.split(r"\s#", rest, maxsplit=1)[0].rstrip(), statement.end() + len(rest)
-        statements.append(Statement(statement["name"], value, text[at:end]))
+        quoted, line_end = _QUOTED.match(text, statement.end()), text.find("\n", statement.end())
+        end = quoted.end() if quoted else len(text) if line_end < 0 else line_end
+        if statement["name"] not in names:
+            kept.append(f"{text[at:end]}\n")
         at = _start(text, end)
-    return statements
-
-
-def without_names(text: str, replaced: Collection[str], lacking: Collection[str], source: str) -> str:
-    """Return a file without the variables that another one sets, or whose values are `lacking`. A value that refers to
-    a lacking one is left out, too. Raises SpecError."""
-    unknown, kept = set(lacking), []
-    for statement in list_statements(text, source):
-        if statement.name in replaced:
-            continue
-        if statement.name in unknown or not unknown.isdisjoint(_REFERENCE.findall(statement.value)):
-            unknown.add(statement.name)
-        else:
-            kept.append(f"{statement.text}\n")
     return "".join(kept)
+
+
+def with_line_feeds(text: str) -> str:
+    """Return the text of a file without a byte order mark, and with the line ends of Unix."""
+    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
+    # Lines that end with CR alone would become one comment, or one password
+    return text if "\n" in text else text.replace("\r", "\n")
 
 
 def write_env_line(name: str, value: str) -> str:
@@ -126,12 +108,6 @@ def read_raw_env_file(text: str) -> dict[str, str | None]:
         if name and not name.startswith("#"):
             found[name] = value if equals else None
     return found
-
-
-def _with_line_feeds(text: str) -> str:
-    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
-    # Lines that end with CR alone would become one comment, or one password
-    return text if "\n" in text else text.replace("\r", "\n")
 
 
 def _read_statement(text: str, at: int, source: str) -> re.Match[str]:

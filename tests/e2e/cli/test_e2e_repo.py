@@ -78,6 +78,7 @@ def test_a_compose_project_is_added_at_a_terminal_and_follows_its_pushes(
     answers = [
         ("Trust it?", "y"),
         ("Press Enter", lambda shown: host.allow(find_deploy_key(shown)) or ""),
+        ("Host name of the app", ""),
         ("Deploy it, and then each push to main?", "y"),
         ("Make node-1 a builder?", "y"),
     ]

@@ -44,6 +44,12 @@ REQUIREMENTS = (
     Requirement("libbrotlienc.so.1", "library", "libbrotli1", "libbrotli"),
     Requirement("libnghttp2.so.14", "library", "libnghttp2-14", "libnghttp2"),
 )
+# Each installation brings them. Only `zlayer repo` needs them, so `zlayer doctor` does not fail without them
+FOR_REPOS = (
+    Requirement("git", "program", "git", "git-core"),
+    Requirement("git-lfs", "program", "git-lfs", "git-lfs"),
+    Requirement("ssh", "program", "openssh-client", "openssh-clients"),
+)
 OCI_BINARIES = ("runc", "crun")  # either runtime is enough
 # Needed if the kernel lacks WireGuard
 ENCRYPTION = Requirement("wireguard-go", "program", "wireguard-go", "wireguard-go")
@@ -70,7 +76,7 @@ def missing_requirements() -> list[Requirement]:
     """Return what is not installed."""
     encryption = () if has_kernel_wireguard() else (ENCRYPTION,)
     profiles = (PROFILES,) if APPARMOR.exists() and APPARMOR.read_text().strip() == "Y" else ()
-    requirements = (*encryption, *profiles, *REQUIREMENTS)
+    requirements = (*encryption, *profiles, *REQUIREMENTS, *FOR_REPOS)
     # runc replaces crun where crun refuses hybrid cgroups. Fedora and RHEL have none, and RHEL 10 has no runc.
     unneeded = () if shutil.which("apt-get") else ("runc",)
     return [entry for entry in requirements if entry.name not in unneeded and find(entry) is None]

@@ -44,6 +44,7 @@ class RunSession:
         self._token = ""
         self._is_push = run.caller is None
         self._is_planned = False
+        self._has_submitted = False
         self._is_held = False
         self._questions = 0
         self._log = RunLog(run=run.number)
@@ -84,7 +85,7 @@ class RunSession:
             port=repo.port,
             server_host=repo.server_host,
             files=repo.files,
-            given=repo.given,
+            hidden_env=repo.hidden_env,
             env_file=self._sealed.open(repo, "env_file") if repo.env_file is not None else None,
         )
 
@@ -99,6 +100,7 @@ class RunSession:
         if not self._is_planned:
             raise ConflictError("the run has shown no plan, so nothing was deployed")
         self._check_not_held()
+        self._has_submitted = True
 
     async def handle(self, message: job.Message) -> str:
         """Return the reply to a message. Raises ZlayerError, which ends the job."""
@@ -115,10 +117,12 @@ class RunSession:
                 await self._note_commit(message)
             case job.Planned():
                 await self._bind_name(message)
-            case job.Keep(files=files, given=given):
+            case job.Keep(files=files, hidden_env=hidden_env):
                 if sum(len(text.encode()) for text in files.values()) > MAX_FILE_BYTES:
                     raise TooLargeError(f"the written files have more than {MAX_FILE_BYTES >> 10} KiB")
-                await self._change(lambda repo: replace(repo, files=files, given=given))
+                # Given values count only once a revision may have them
+                hidden_env = hidden_env if self._has_submitted else self._repo.hidden_env
+                await self._change(lambda repo: replace(repo, files=files, hidden_env=hidden_env))
             case job.BecomePush():
                 self._is_push, self._is_planned = True, False
             case job.End():

@@ -34,7 +34,7 @@ class Order(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     server_host: str
     files: dict[str, str]
-    given: tuple[str, ...]
+    hidden_env: str | None
     env_file: str | None
 
 
@@ -84,7 +84,7 @@ class Keep(_Message, frozen=True, kw_only=True):
     """What later runs need of this one."""
 
     files: dict[str, str]
-    given: tuple[str, ...]
+    hidden_env: str | None
 
 
 class BecomePush(_Message, frozen=True, kw_only=True):

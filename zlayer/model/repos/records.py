@@ -120,7 +120,8 @@ class RepoRecord(msgspec.Struct, frozen=True, kw_only=True):
     env_file: Sealed | None = None  # only while a person's run has not ended
 
     files: dict[str, str] = {}  # written by `ship`; each run adds those that its commit lacks
-    given: tuple[str, ...] = ()  # names from given .env files, which a committed one does not set
+    # The hash of the committed .env, or of an empty one, over which given values have won. None: none were given
+    hidden_env: str | None = None
 
     is_deployed: bool = False  # a person's run has succeeded
     # `created_at` of the deployment that pushes go to. None: a person has to run it first, as after a recovery

@@ -38,7 +38,7 @@ def run(*argv: str, prefix: tuple[str, ...] = (), **env: str) -> subprocess.Comp
 def test_the_packages_are_those_in_apt_txt() -> None:
     section = (ROOT / "packaging" / "apt.txt").read_text().partition("[node]")[2].partition("\n[")[0]
     listed = {line.split("#")[0].strip() for line in section.splitlines()} - {""}
-    needed = (*packages.REQUIREMENTS, packages.ENCRYPTION, packages.PROFILES)
+    needed = (*packages.REQUIREMENTS, *packages.FOR_REPOS, packages.ENCRYPTION, packages.PROFILES)
     assert {requirement.debian for requirement in needed} == listed
 
 

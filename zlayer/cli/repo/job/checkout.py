@@ -252,4 +252,4 @@ def _locate_keys(address: Address) -> str:
     host, path = address.place[0], address.path.strip("/").removesuffix(".git")
     if host in _KEY_PAGES:
         return f"at https://{host}/{path}/{_KEY_PAGES[host]}"
-    return f"to {path} on {host}"
+    return f"to {address.name} on {host}"

@@ -14,11 +14,10 @@ class _RunTransport(UnixTransport):
 
     is_remote = True
 
-    def __init__(self, name: str, token: str, server_host: str = "") -> None:
+    def __init__(self, name: str, token: str, where: str = "the leader") -> None:
         self._socket = UnixTransport(f"\0{name}")
         self._token = token
-        # `ship` takes the host of this address for an app without one
-        self.where = f"https://{server_host or 'localhost'}"
+        self.where = where
 
     def open(self, timeout_s: float | None) -> socket.socket:
         return self._socket.open(timeout_s)
@@ -36,7 +35,9 @@ class Leader:
     def __init__(self) -> None:
         name, code = os.environ.pop(SOCKET_VARIABLE), os.environ.pop(CODE_VARIABLE)
         self.order = ApiClient(_RunTransport(name, code)).get(PATH, Order)
-        self.api = ApiClient(_RunTransport(name, self.order.token, self.order.server_host))
+        # `ship` takes the host of this address for an app without one
+        where = f"https://{self.order.server_host}" if self.order.server_host else self.order.node
+        self.api = ApiClient(_RunTransport(name, self.order.token, where))
         self._messages = ApiClient(_RunTransport(name, self.order.token))
         self._lock = threading.Lock()
 

@@ -1,13 +1,16 @@
 """The files of a checkout that are not in git: those that the server keeps, and the caller's .env."""
 
 import contextlib
+import hashlib
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from zlayer.base.files import decode_text
 from zlayer.base.redact import is_secret_name
-from zlayer.convert.dotenv import list_statements, without_names
+from zlayer.cli.repo.job.errors import NeedsPersonError
+from zlayer.cli.ship.repository import ask_git
+from zlayer.convert.dotenv import read_env_file, with_line_feeds, without_names
 from zlayer.errors import InvalidError
 
 _MIN_SECRET_CHARS = 6  # hiding a shorter value would garble the log
@@ -33,54 +36,64 @@ class KeptFiles:
 
 
 class GivenValues:
-    """The values of a .env that a person has given. The server keeps what the app needs of them. So later runs must not
-    take the same names from a committed file."""
+    """The .env of the project, as `ship` reads it.
 
-    def __init__(self, folder: Path, path: str, text: str | None, earlier: tuple[str, ...]) -> None:
-        """`path`: of the .env, from `folder`. Raises SpecError."""
-        self._folder, self._path, self._text, self._earlier = folder, path, text, earlier
-        statements = list_statements(text or "", "the given .env")
-        self._statements = "".join(f"{one.text}\n" for one in statements)
-        self._own = tuple(one.name for one in statements)
-        self.names = tuple(sorted({*earlier, *self._own}))
-        values = (one.value for one in statements if is_secret_name(one.name) or "@" in one.value)
-        self._hidden = sorted((value for value in values if len(value) >= _MIN_SECRET_CHARS), key=len, reverse=True)
+    A person's values win over those of a committed file. The server keeps what the app needs of both, as for
+    a colleague who lacks the file. So later runs hide the committed file, which would bring its own values back.
+    """
+
+    def __init__(self, folder: Path, path: str, text: str | None, hidden: str | None, name: str) -> None:
+        """`path`: of the .env, from `folder`. `hidden`: see `RepoRecord`. Raises SpecError, InvalidError."""
+        self._folder, self._path, self._text = folder, path, text
+        _check_inside(folder / path, folder)
+        content = (folder / path).read_bytes() if (folder / path).is_file() else b""
+        self._committed = decode_text(content, errors="replace")
+        own = hashlib.sha256(content).hexdigest()
+        if text is None and hidden not in (None, own):
+            raise NeedsPersonError(
+                f"the committed {path} has changed",
+                why="values that were given by --env-file win over it, and the server cannot give them back",
+                fix=f"zlayer repo deploy {name} --env-file FILE; with an empty file, only the committed one counts",
+            )
+        values = read_env_file(text or "", source="the given .env")
+        self._names = values.keys()
+        self.hidden = hidden if text is None else own if values else None
+        secrets = (value for key, value in values.items() if value and (is_secret_name(key) or "@" in value))
+        self._secrets = sorted((one for one in secrets if len(one) >= _MIN_SECRET_CHARS), key=len, reverse=True)
 
     def hide(self, line: str) -> str:
         """Return a line of the log without the given secrets, which a build may print."""
-        for value in self._hidden:
+        for value in self._secrets:
             line = line.replace(value, "***")
         return line
 
     @contextlib.contextmanager
     def present(self) -> Iterator[None]:
-        """Let the checkout have the values during the block. Raises InvalidError, SpecError."""
-        path, aside = self._folder / self._path, self._folder.with_name(".committed-env")
-        is_committed = os.path.lexists(path)
-        if self._text is None and not (is_committed and self._earlier):
+        """During the block, the checkout has the given values in a file that git ignores, or no such file."""
+        if self.hidden is None:
             yield
             return
-        _check_inside(path, self._folder)
-        committed = decode_text(path.read_bytes(), errors="replace") if path.is_file() else ""
-        lacking = [name for name in self._earlier if name not in self._own]
-        committed = without_names(committed, self._own, lacking, self._path)
-        if is_committed:
-            path.rename(aside)
-        else:
-            self._ignore_in_git()
-        try:
-            path.touch(0o600)
-            path.write_text(self._statements + committed)
+        path, aside = self._folder / self._path, self._folder.with_name(".committed-env")
+        with contextlib.ExitStack() as undo:
+            if os.path.lexists(path):
+                path.rename(aside)
+                undo.callback(aside.rename, path)
+            self._ignore_in_git(undo)
+            if self._text is not None:
+                given = with_line_feeds(self._text)
+                undo.callback(path.unlink, missing_ok=True)
+                path.touch(0o600)
+                # The given values come first, because a committed one may refer to them
+                path.write_text(f"{given}\n{without_names(self._committed, self._names, self._path)}")
             yield
-        finally:
-            path.unlink(missing_ok=True)
-            if is_committed:
-                aside.rename(path)
 
-    def _ignore_in_git(self) -> None:
-        if (own := self._folder / ".git").is_dir():
-            (own / "info").mkdir(exist_ok=True)
-            (own / "info" / "exclude").write_text(f"/{self._path}\n")
+    def _ignore_in_git(self, undo: contextlib.ExitStack) -> None:
+        if not (index := self._folder / ".git" / "index").is_file():
+            return
+        (index.parent / "info").mkdir(exist_ok=True)
+        (index.parent / "info" / "exclude").write_text(f"/{self._path}\n")
+        undo.callback(index.write_bytes, index.read_bytes())
+        ask_git(self._folder, "update-index", "--force-remove", "--", self._path)
 
 
 def _check_inside(path: Path, folder: Path) -> None:

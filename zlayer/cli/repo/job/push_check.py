@@ -48,7 +48,7 @@ def _list_differences(client: ApiClient, file: Path | None, environment: str, sc
         with current_hooks().with_values():
             make_order(services[0], build, source.folder, (), scratch, variables)
     plan = Delivery(client, source, dialog, build=_build_nothing).plan()
-    findings = [f"wait: {reason}" for reason in list_waiting_reasons(source, plan)]
+    findings = [f"wait: {reason}" for reason in list_waiting_reasons(deployment, plan)]
     built = tuple(f"services.{name}.image" for name, one in deployment.services.items() if one.image.build)
     changes = [field_line(change) for change in plan.fields if not change.field.startswith(built)]
     return [*findings, *(f"change {line}" for line in changes[:_MAX_FIELDS])]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from zlayer.cli.app.plan import show_plan
 from zlayer.cli.confirm import confirm
@@ -18,6 +19,7 @@ from zlayer.client.api_client import ApiError, node_path
 from zlayer.errors import NotFoundError
 from zlayer.model.api import LabelRequest
 from zlayer.model.builds import BuilderView
+from zlayer.model.deployment import Deployment
 from zlayer.model.plan import PlanView
 from zlayer.model.repos.api import PUSH_IS_ROOT
 from zlayer.model.repos.job import Planned
@@ -39,12 +41,12 @@ class Review:
         self._leader.send(Planned(deployment=plan.deployment, has_own_file=self._is_committed(source.path)))
         self.name = plan.deployment
         if order.is_push:
-            if reasons := list_waiting_reasons(source, plan):
+            if reasons := list_waiting_reasons(source.parse(), plan):
                 raise NeedsPersonError("the push needs a person's consent", why="; ".join(reasons))
             return None
         if self._is_agreed:  # `ship` plans again after a correction, to which the person has agreed
             return plan.revision
-        show_plan(plan, "text")
+        show_plan(plan if plan.revision else replace(plan, fields=()), "text")
         question = f"Deploy {plan.deployment}?"
         if order.checks_push:
             if shared_builds(source.parse()):
@@ -74,8 +76,8 @@ class Review:
         )
 
 
-def list_waiting_reasons(source: Source, plan: PlanView) -> list[str]:
+def list_waiting_reasons(asked: Deployment, plan: PlanView) -> list[str]:
     """Return what a push must not do unseen: every loss of the plan, except the removal of a service."""
-    services = source.parse().services
+    services = asked.services
     losses = [loss.what for loss in plan.losses if loss.kind != "service" or loss.name in services or loss.confirmed_by]
     return list(dict.fromkeys([*losses, *(risk.what for risk in plan.files)]))

@@ -90,7 +90,7 @@ class _ShipRun:
         if order.access is not None:
             Checkout(order, order.access, self._folder, self._send).fetch()
         self._kept = KeptFiles(self._folder, order.files)
-        self._values = GivenValues(self._folder, self._locate_env_file(), order.env_file, order.given)
+        self._values = GivenValues(self._folder, self._locate_env_file(), order.env_file, order.hidden_env, order.name)
         context = click.get_current_context()
         own = hooks.ShipHooks(
             is_on_server=True,
@@ -104,7 +104,7 @@ class _ShipRun:
                 return int(ship.invoke(inner))
         finally:
             self._written = self._kept.list_written()
-            self._leader.send(Keep(files=self._written, given=self._values.names))
+            self._leader.send(Keep(files=self._written, hidden_env=self._values.hidden))
 
     def _enter(self, folder: Path) -> None:
         """Each run is another sender, so it takes back no value or file that an earlier one has given."""
@@ -129,6 +129,7 @@ class _ShipRun:
 
     def _rewrite(self, line: str) -> str:
         url = self._order.access.url if self._order.access is not None else ""
+        line = line.replace(f"{self._folder}/", "")
         return rename_commands(self._values.hide(line) if self._values is not None else line, self._review.name, url)
 
     def _note_error(self, error: ZlayerError) -> ZlayerError:
@@ -142,7 +143,7 @@ class _ShipRun:
         kept = tuple(self._written) if self._order.access is not None else ()
         fix = adapt_fix(error.fix, code, name, kept, is_push=is_push, is_local=is_local)
         if isinstance(error, NeedsPersonError):
-            fix = f"zlayer repo deploy {name}"
+            fix = error.fix or f"zlayer repo deploy {name}"
         if is_push and (isinstance(error, NeedsPersonError) or code in (*NEEDS_PERSON, ConflictError.code)):
             self._state = "waiting"
         what, why = (self._rewrite(text)[:_MAX_TEXT_CHARS] for text in (error.what, error.why))
@@ -160,9 +161,9 @@ class _ShipRun:
             files = ", ".join(self._written)
             click.echo(f"kept      {files} on the server. To edit and commit them: zlayer repo files {name}", err=True)
         if order.checks_push:
-            self._check_push(self._values.names)
+            self._check_push(self._values.hidden)
 
-    def _check_push(self, given: tuple[str, ...]) -> None:
+    def _check_push(self, hidden_env: str | None) -> None:
         self._leader.send(BecomePush())
         self.terminal.can_answer = False
         env_file, folder = self._locate_env_file(), WORK / "push" / self._order.folder
@@ -170,7 +171,7 @@ class _ShipRun:
         self._folder.rename(folder)
         self._enter(folder)
         context = click.get_current_context()
-        values = GivenValues(folder, env_file, None, given)
+        values = GivenValues(folder, env_file, None, hidden_env, self._review.name)
         context.obj[hooks.KEY] = hooks.ShipHooks(is_on_server=True, with_values=values.present)
         file = Path(self._order.file) if self._order.file else None
         check_push(self._leader.api, file, self._order.environment, folder.with_name(".home"))

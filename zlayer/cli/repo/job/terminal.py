@@ -18,6 +18,7 @@ from zlayer.model.repos.job import Ask, Message, Output
 SEND_EVERY_S = 0.2
 WARNING = "warning: "
 _MAX_WARNINGS = 10
+_MAX_WARNING_CHARS = 300
 _MAX_LINE_CHARS = 4000
 _YES_NO = re.compile(r"\[[yY]/[nN]\]:$")  # as click.confirm ends its prompt
 
@@ -28,7 +29,7 @@ class Terminal:
     def __init__(self, send: Callable[[Message], str], rewrite: Callable[[str], str], *, can_answer: bool) -> None:
         self._send, self._rewrite = send, rewrite
         self.can_answer = can_answer
-        self.warnings: list[str] = []
+        self.warnings: dict[str, None] = {}  # in their order, each once
         self._unsent = b""
         self._buffer_lock, self._send_lock = threading.Lock(), threading.RLock()
 
@@ -60,7 +61,7 @@ class Terminal:
             lines = [self._clean(line) for line in complete.split(b"\n")] if end else []
             for line in lines:
                 if line.startswith(WARNING) and len(self.warnings) < _MAX_WARNINGS:
-                    self.warnings.append(line.removeprefix(WARNING))
+                    self.warnings[line.removeprefix(WARNING)[:_MAX_WARNING_CHARS]] = None
             if lines:
                 self._send(Output(text="\n".join(lines) + "\n"))
 
