@@ -138,6 +138,7 @@ histories-simulated:
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(SIMULATED),5000) * 2 / 5)) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
+	PYTHONPATH=tests $(PYTHON) -m histories.pushes $(or $(FIRST),0) $(or $(SENDERS),500)
 	PYTHONPATH=tests $(PYTHON) -m histories.kinds $(or $(FIRST),0) $$(($(or $(SENDERS),500) / 5))
 histories-real: # these mostly wait, so they run beside the others
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
@@ -201,6 +202,9 @@ bench-api: need-privileges
 .PHONY: bench-failover
 bench-failover: need-privileges setup-test
 	PYTHONPATH=tests $(PYTHON) -m benchmarks.failover $(BENCH_ARGS)
+.PHONY: bench-pushes
+bench-pushes: need-privileges setup-long
+	PYTHONPATH=tests $(PYTHON) -m benchmarks.pushes $(BENCH_ARGS)
 .PHONY: bench-scaling
 bench-scaling: need-privileges setup-test
 	$(if $(findstring --case sites-,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks scaling $(BENCH_ARGS))

@@ -42,7 +42,8 @@ Most used commands:
 
 Other commands (zlayer COMMAND --help explains one):
   Observe       top get describe events notify attach proxy cache
-  Change        start stop freeze thaw maintenance run cron cp port-forward
+  Change        repo start stop freeze thaw maintenance run cron cp port-
+                forward
   Files         validate spec convert import export
   Images        images push login logout
   Data          db volume secret backup restore keys

@@ -41,7 +41,7 @@ from zlayer.model.records import (
     ScaleRecord,
     VirtualAddress,
 )
-from zlayer.model.repos.records import RepoRecord, RunLog
+from zlayer.model.repos.records import RepoRecord, RunLog, is_job_name
 from zlayer.model.security.access import (
     AccessSigningRecord,
     AccessTokenRecord,
@@ -178,6 +178,7 @@ class Tables:
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
         self.repos = Records(store, "repos/sources", RepoRecord)
         self.repo_logs = Records(store, "repos/logs", RunLog)
+        self.repo_decisions = Records(store, "repos/decisions", Decision)
         self.problems = Records(store, "problems", ProblemRecord)
         self.dns_hosts = Records(store, "dns/hosts", DnsHostRecord)
         self.dns_reports = Records(store, "dns/reports", AddressReport)
@@ -186,7 +187,11 @@ class Tables:
         """Return the operation that writes a decision. The decision is encoded only once, for its key and its value."""
         decision = decision.on_wall_clock(self.wall_step_s())
         data = msgspec.json.encode(decision)
-        return self.decisions.op_put_json(_decision_key(decision, data), data)
+        return self.decisions_of(decision).op_put_json(_decision_key(decision, data), data)
+
+    def decisions_of(self, decision: Decision) -> Records[Decision]:
+        """Return the table for a decision. Those about the jobs of repositories would crowd out users' events."""
+        return self.repo_decisions if is_job_name(decision.deployment) else self.decisions
 
     @property
     def watched(self) -> tuple[Records[Any], ...]:

@@ -73,8 +73,9 @@ def serving_hub(storage: Path, enter: list[str]) -> Iterator[subprocess.Popen[by
 
 
 @contextlib.contextmanager
-def app_server(memory_mib: tuple[int, int] | None = None) -> Iterator[AppServer]:
-    """Yield the running server. `memory_mib`: the total and the available memory that the node sees."""
+def app_server(memory_mib: tuple[int, int] | None = None, preparation: str = "") -> Iterator[AppServer]:
+    """Yield the running server. `memory_mib`: the total and the available memory that the node sees.
+    `preparation`: see `Instance`."""
     with (
         Instance() as node,
         serving_hub(node.base / "hub", node.space.enter([])),
@@ -90,7 +91,8 @@ def app_server(memory_mib: tuple[int, int] | None = None) -> Iterator[AppServer]
         node.inside("mount", "--bind", str(registries), "/etc/containers/registries.conf")
         proxy = f"http://127.0.0.1:{package_proxy.PORT}"
         node.preparation = (
-            f"import os; os.environ.update(http_proxy={proxy!r}, https_proxy={proxy!r}, no_proxy='127.0.0.1')"
+            f"import os; os.environ.update(http_proxy={proxy!r}, https_proxy={proxy!r}, no_proxy='127.0.0.1')\n"
+            + preparation
         )
         node.port_words, server = [], AppServer(node, docker)
         if memory_mib:

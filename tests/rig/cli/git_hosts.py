@@ -19,8 +19,10 @@ from rig.namespaces import Namespaces
 from rig.waiting import wait_until
 
 GITEA = ROOT / "build/gitea/bin/gitea"
+QUICK_POLLS = "from zlayer.control.repos import polls_core; polls_core.EVERY_S = polls_core.MAX_BACKOFF_S = 1.0"
 HTTPS_PORT, SSH_PORT = 3443, 3022
 OWNER, PASSWORD = "acme", "correct-horse-1"
+_GIT_SETTINGS = ("-c", "http.sslVerify=false", "-c", "user.name=test", "-c", "user.email=test@example.com")
 _SETTINGS = """\
 RUN_USER = nobody
 WORK_PATH = {folder}
@@ -71,7 +73,7 @@ class Project:
         self.run("push", "-q", self._remote, refspec)
 
     def run(self, *words: str) -> str:
-        argv = [*self._enter, "git", "-C", str(self.folder), "-c", "http.sslVerify=false", *words]
+        argv = [*self._enter, "git", "-C", str(self.folder), *_GIT_SETTINGS, *words]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=120)
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
@@ -91,6 +93,9 @@ class SshHost:
     def allow(self, *keys: str) -> None:
         """Accept only these keys."""
         (self._sshd.folder / "user.pub").write_text("".join(f"{key}\n" for key in keys))
+
+    def delete_branch(self, name: str, branch: str) -> None:
+        git(self._sshd.folder / f"{name}.git", "update-ref", "-d", f"refs/heads/{branch}")
 
     def replace_host_key(self) -> None:
         """sshd reads the file for each connection."""

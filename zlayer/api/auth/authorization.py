@@ -14,7 +14,7 @@ from zlayer.data import restored_name
 from zlayer.errors import ForbiddenError, NotFoundError, UnauthorizedError
 from zlayer.link.in_process import FORWARDED_CALLER
 from zlayer.model.deployment import Deployment
-from zlayer.model.repos.records import JOB_PREFIX
+from zlayer.model.repos.records import JOB_PREFIX, is_job_name
 from zlayer.model.security.access import Role
 from zlayer.model.storage.roles import find_original, role_of
 from zlayer.security.access import EVERYBODY, PRINCIPAL, ROLES, Principal
@@ -178,7 +178,7 @@ def visible_to(request: Request[Any, Any, Any]) -> Callable[[str], bool]:
     def sees(name: str) -> bool:
         return principal.sees(name) or name.lower() in environments()
 
-    return lambda name: sees(name) or _is_own_copy(request, sees, name)
+    return lambda name: not is_job_name(name) and (sees(name) or _is_own_copy(request, sees, name))
 
 
 def environments_of(request: Request[Any, Any, Any]) -> tuple[str, ...]:

@@ -29,6 +29,7 @@ from zlayer.model.repos.records import Caller, RepoRecord, ShipOptions
 
 AnyRequest = Request[Any, Any, Any]
 _DEPLOYER = {"role": "deployer", "scope": "own"}
+_ADMIN = {"role": "admin", "scope": ""}  # without a scope, a limited caller is refused
 _CHECK_S = 5.0
 
 
@@ -46,7 +47,7 @@ class RepoRoutes(Controller):
         own = (repo for repo in repos.list() if is_visible(repo.name) and (repo.is_bound or not is_limited))
         return [repos.describe(repo) for repo in own]
 
-    @post(status_code=202, responses=problems(400, 409, 413, 415), opt={"role": "admin"})
+    @post(status_code=202, responses=problems(400, 409, 413, 415), opt=_ADMIN)
     async def add_repo(self, data: JSONBody[AddRequest], deps: Deps, request: AnyRequest) -> RepoView:
         """Deploy a branch with the caller's rights, and after that each push to it.
 
@@ -58,7 +59,7 @@ class RepoRoutes(Controller):
         log_write(request, "add-repo", repo.name, url=repo.url)
         return msgspec.structs.replace(repos.describe(repo), warnings=await _check_nodes(deps))
 
-    @post("/pasted", status_code=202, responses=problems(400, 409, 413, 415), opt={"role": "operator"})
+    @post("/pasted", status_code=202, responses=problems(400, 409, 413, 415), opt={"role": "operator", "scope": ""})
     async def paste_compose(self, data: JSONBody[PasteRequest], deps: Deps, request: AnyRequest) -> RepoView:
         """Deploy a compose file that needs no other files, with the caller's rights. Follow the run at `output`."""
         repos = _repos_of(deps)
@@ -71,7 +72,7 @@ class RepoRoutes(Controller):
         """Read one repository, with its last run."""
         return _repos_of(deps).describe(_find_repo(repo, deps, request))
 
-    @delete("/{repo:str}", responses=problems(404), opt={"role": "admin"})
+    @delete("/{repo:str}", responses=problems(404), opt=_ADMIN)
     async def remove_repo(self, repo: FromPath[str], deps: Deps, request: AnyRequest) -> None:
         """Stop following a repository, and delete its key, token and kept files. The deployment stays."""
         found = _find_repo(repo, deps, request)

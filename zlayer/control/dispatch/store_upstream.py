@@ -188,7 +188,7 @@ class StoreUpstream:
         size = self._config.store.batch_operations
         for at in range(0, len(decisions), size):
             puts = {decision_key(decision): decision for decision in decisions[at : at + size]}
-            await self._store.txn((), [self._tables.decisions.op_put(key, decision) for key, decision in puts.items()])
+            await self._store.txn((), [self._tables.decisions_of(one).op_put(key, one) for key, one in puts.items()])
 
     async def _build_orders(self, nodes: Collection[NodeId]) -> Mapping[NodeId, NodeOrders | StoreError]:
         """Build the orders of some nodes in a thread, so that the event loop can serve requests meanwhile."""

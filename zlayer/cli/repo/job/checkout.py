@@ -102,17 +102,23 @@ class Checkout:
                     else:
                         raise
 
+    def _scan_host(self) -> str:
+        """Return a line of known_hosts. One type at a time, because hosts ban a client for many unused connections."""
+        host, port = self._address.host, self._address.port or 22
+        for kind in ("ed25519", "ecdsa", "rsa"):
+            argv = ["ssh-keyscan", "-T", str(SCAN_S), "-t", kind, "-p", str(port), "--", host]
+            scan = subprocess.run(argv, capture_output=True, text=True, errors="replace", timeout=FETCH_S, check=False)
+            if lines := [line for line in scan.stdout.splitlines() if len(line.split()) == 3 and line[0] != "#"]:
+                return f"{lines[0]}\n"
+            if "SSH-" not in scan.stdout + scan.stderr:  # the comment with the server's version
+                break
+        fix = "check the address, and that the server may connect to it"
+        why = git_core.summarize_errors(scan.stderr, self._access)
+        what = f"{host} does not answer ssh on port {port}"
+        raise FetchFailedError(Trouble(what=what, why=why, fix=fix, is_temporary=True))
+
     def _trust_host(self) -> None:
-        address, before = self._address, self._access.known_hosts
-        argv = ["ssh-keyscan", "-T", str(SCAN_S), "-p", str(address.port or 22), "--", address.host]
-        scan = subprocess.run(argv, capture_output=True, text=True, errors="replace", timeout=6 * SCAN_S, check=False)
-        lines = sorted(line for line in scan.stdout.splitlines() if len(line.split()) == 3 and line[0] != "#")
-        if not lines:
-            what = f"{address.host} does not answer ssh on port {address.port or 22}"
-            fix = "check the address, and that the server may connect to it"
-            why = git_core.summarize_errors(scan.stderr, self._access)
-            raise FetchFailedError(Trouble(what=what, why=why, fix=fix, is_temporary=True))
-        known_hosts = next((line for line in lines if line.split()[1] == "ssh-ed25519"), lines[0]) + "\n"
+        address, before, known_hosts = self._address, self._access.known_hosts, self._scan_host()
         (fingerprint,) = git_core.list_fingerprints(known_hosts)
         if not before:
             click.echo(f"{address.host} has the host key {fingerprint}", err=True)

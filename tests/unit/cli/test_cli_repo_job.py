@@ -1,0 +1,84 @@
+"""The parts of a repository's job that need no server."""
+
+from pathlib import Path
+
+import click
+import pytest
+
+from zlayer.cli.repo.job.advice_core import adapt_fix, rename_commands
+from zlayer.cli.repo.job.errors import NeedsPersonError
+from zlayer.cli.repo.job.project_files import GivenValues, KeptFiles
+from zlayer.cli.repo.job.terminal import Terminal
+from zlayer.convert import read_env_file
+from zlayer.errors import InvalidError
+from zlayer.model.repos.job import Ask, Output
+
+COMMITTED = 'PASSWORD=changeme\nKEY="a\nPASSWORD=b"\nURL=db://${PASSWORD} # a comment\n'
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/.env").write_text(COMMITTED)
+    return tmp_path / "shop"
+
+
+@pytest.mark.parametrize(
+    "given", ["PASSWORD=s3cret-1", "\ufeffexport PASSWORD='s3cret-1'\r\n", "#\rPASSWORD=s3cret-1\r"]
+)
+def test_given_values_win_and_exist_only_while_the_project_is_read(folder: Path, given: str) -> None:
+    values = GivenValues(folder, ".env", given, None, "shop")
+    with values.present():
+        found = read_env_file((folder / ".env").read_text())
+    assert found == {"PASSWORD": "s3cret-1", "KEY": "a\nPASSWORD=b", "URL": "db://s3cret-1"}
+    assert (folder / ".env").read_text() == COMMITTED
+    assert values.hide("it is s3cret-1") == "it is ***"
+
+
+def test_a_later_run_hides_the_committed_file_and_waits_if_that_has_changed(folder: Path) -> None:
+    hidden = GivenValues(folder, ".env", "PASSWORD=x", None, "shop").hidden
+    with GivenValues(folder, ".env", None, hidden, "shop").present():
+        assert not (folder / ".env").exists()
+    (folder / ".env").write_text("TAG=2")
+    with pytest.raises(NeedsPersonError):
+        GivenValues(folder, ".env", None, hidden, "shop")
+    assert GivenValues(folder, ".env", "", hidden, "shop").hidden is None
+
+
+def test_a_committed_file_wins_and_written_ones_are_kept(folder: Path) -> None:
+    (folder / "zlayer.yaml").write_text("committed")
+    kept = KeptFiles(folder, {"zlayer.yaml": "old", "zlayer.Dockerfile": "kept", "removed/file": ""})
+    (folder / "new").write_text("written")
+    assert kept.list_written() == {"new": "written", "zlayer.Dockerfile": "kept"}
+
+
+def test_a_kept_file_follows_no_link_out_of_the_checkout(folder: Path) -> None:
+    (folder / "api").symlink_to(folder.parent)
+    with pytest.raises(InvalidError):
+        KeptFiles(folder, {"api/zlayer.Dockerfile": ""})
+
+
+def test_each_prompt_of_click_becomes_a_question() -> None:
+    sent, answers = [], ["maybe", "y", "api"]
+
+    def send(message: object) -> str:
+        sent.append(message)
+        return answers.pop(0) if isinstance(message, Ask) else ""
+
+    with Terminal(send, str, can_answer=True).attached():
+        click.echo("a plan \x1b[2J")
+        given = click.confirm("Deploy?", err=True), click.prompt("Folder", err=True)
+    assert given == (True, "api")
+    questions = [(one.text, one.is_yes_no) for one in sent if isinstance(one, Ask)]
+    assert questions == [("Deploy? [y/N]:", True), ("Deploy? [y/N]:", True), ("Folder:", False)]
+    assert "\x1b" not in "".join(one.text for one in sent if isinstance(one, Output))
+
+
+def test_advice_names_the_commands_of_a_repository() -> None:
+    line = "zlayer ship --allow-machine; zlayer ship --host NAME"
+    assert (
+        rename_commands(line, "shop", "h:a")
+        == "zlayer repo deploy shop --allow-machine; zlayer repo add h:a --host NAME"
+    )
+    fix = adapt_fix("correct it", "build-failed", "shop", ("zlayer.Dockerfile",), is_push=True, is_local=True)
+    assert fix.startswith("zlayer repo files shop")
