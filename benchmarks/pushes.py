@@ -1,8 +1,8 @@
 """Measures deploys from a repository: the time from a push to the new page, and the cost of idle repositories.
 
 One node follows repositories of Gitea in its own namespaces. Each round changes a page once by a push, and once by
-`zlayer ship` with the same builder. The figure for idle repositories is the CPU time of `zlayer serve` and its children,
-beyond that of the same deployments without repositories.
+`zlayer ship` with the same builder. The figure for idle repositories is the CPU time of `zlayer serve` and its
+children, beyond that of the same deployments without repositories.
 """
 
 import argparse

@@ -70,6 +70,7 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
     "zlayer node describe": (TEXT,),
     "zlayer node ls": ("",),
     "zlayer notify ls": ("",),
+    "zlayer repo ls": ("",),
     "zlayer plan": ("PLAIN",),
     "zlayer proxy slow": ("",),
     "zlayer proxy status": ("",),

@@ -16,6 +16,7 @@ from zlayer.api.middleware import ApiMiddleware
 from zlayer.api.openapi import ApiDocument, get_document
 from zlayer.api.other_nodes import forward_to_node
 from zlayer.api.problems import problem_response
+from zlayer.api.repos.routes import RepoRoutes
 from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.access import ACCESS_ROUTES
 from zlayer.api.routes.backups import BACKUP_ROUTES
@@ -41,7 +42,6 @@ from zlayer.api.routes.plan import make_plan
 from zlayer.api.routes.problem_list import list_problems
 from zlayer.api.routes.proxy import PROXY_ROUTES
 from zlayer.api.routes.replicas import get_ports, get_replicas
-from zlayer.api.routes.repos import RepoRoutes
 from zlayer.api.routes.rollouts import ROLLOUT_ROUTES
 from zlayer.api.routes.secrets import SecretRoutes
 from zlayer.api.routes.services import ServiceRoutes

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from zlayer.api import ApiMiddleware
-from zlayer.api.listeners.run_listener import serve_run
+from zlayer.api.repos.run_listener import serve_run
 from zlayer.base.files import make_folder, remove_tree
 from zlayer.control import Admission
 from zlayer.control.repos.follower import RepoFollower

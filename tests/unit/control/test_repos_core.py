@@ -1,6 +1,7 @@
 """The rules for repositories: addresses, git's answers, polls, and the ends of runs."""
 
 import random
+from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
@@ -87,8 +88,8 @@ def test_polls_keep_their_distances_and_forget_no_repository(count: int) -> None
             schedule.note_end(repo, now + chance.random(), has_failed=False)
         now = schedule.find_next()
     own = [at for at, repo in polls if repo == "0"]
-    assert min(b[0] - a[0] for a, b in zip(polls, polls[1:], strict=False)) >= 1
-    assert {b - a for a, b in zip(own, own[1:], strict=False)} == {max(10, count)}
+    assert min(b[0] - a[0] for a, b in pairwise(polls)) >= 1
+    assert {b - a for a, b in pairwise(own)} == {max(10, count)}
 
 
 def test_failing_polls_back_off_to_five_minutes() -> None:

@@ -1,7 +1,7 @@
 """Decides which repository is polled next. Pure.
 
-GitHub recommends at most 15 reads a second for a repository, and GitLab.com allows 600 operations by ssh a minute.
-A whole cluster stays far below both.
+GitHub recommends at most 15 reads a second for a repository, and GitLab allows 600 operations by ssh a minute for each
+user and project. A whole cluster stays far below both.
 """
 
 from collections.abc import Collection

@@ -62,6 +62,8 @@ class Decisions:
             folded = await self._fold_repeats(young, now)
             kept = [item.key for item in young if item.key not in folded]
             expired += kept[: max(0, len(kept) - self._limits.keep_decisions)]
+        unread = self._tables.repo_decisions  # a writer reads its own only after a lost response
+        expired += [unread.store_key(one.key) for one in await unread.all() if one.value.at < now - SETTLE_S]
         size = self._store_limits.batch_operations
         for at in range(0, len(expired), size):
             await self._store.txn((), [Delete(key) for key in expired[at : at + size]])
