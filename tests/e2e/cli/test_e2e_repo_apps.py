@@ -40,14 +40,14 @@ DEPLOYMENT = """\
 version: v1
 deployment: notes
 services:
-  db: {database: postgres:17}
+  db: {postgres: 17}
   web:
     image: {build: .}
     env: {DATABASE_URL: "${URL:db}"}
     endpoints: [{name: web, protocol: https, port: 8000, expose: public, host: notes.example.com}]
 environments:
   staging:
-    services: {web: {endpoints: [{name: web, host: staging.example.com}]}}
+    services: {web: {endpoints: [{name: web, protocol: https, port: 8000, expose: public, host: staging.example.com}]}}
 """
 COMPOSE = """\
 services:
@@ -152,4 +152,4 @@ def test_a_public_compose_project_waits_before_it_publishes_its_database(
     assert server.curl(url) == "two page"
     public = project.push({"compose.yaml": COMPOSE.replace("    image: p", '    ports: ["5432:5432"]\n    image: p')})
     repo = wait_for_run(node, "wiki", public, 300)
-    assert (repo["state"], "5432" in repo["run"]["trouble"]["why"]) == ("waiting", True)
+    assert (repo["state"], "5432" in repo["message"]) == ("waiting", True)
