@@ -47,6 +47,7 @@ class Hurry:
         self._site, self._chance, self._rows, self._files = site, chance, rows, files
         self._first_spec = read_spec(site)
         self._log: list[str] = []
+        self._has_run_empty = False
 
     def draw_steps(self) -> list[str]:
         steps = self._chance.choices(STEPS, k=self._chance.randint(1, 5))
@@ -111,6 +112,8 @@ class Hurry:
                         await self._type(f"start shop/{name}")
             case ["volume", "release", _] if not self._is_waiting(f"shop/{database}"):
                 await self._release_lost(line, f"shop/{database}")
+            case ["restore", service, "--undo"] if self._has_run_empty and service == f"shop/{database}":
+                pass  # it would return, as asked, to the empty database that the release has started
             case ["restore", service] if service != "--all":
                 if self._is_waiting(service) or service != f"shop/{database}":  # a dump lacks the rows since
                     await self._type(line)
@@ -127,8 +130,12 @@ class Hurry:
         """The release of a silent node's volume gives its data up, so the restore that it advises must follow."""
         if not (self._site.has_outage or self._site.has_rows(self._rows)):
             advice = (await self._site.control.run(line)).warnings[0]
+            self._has_run_empty = True
             await asyncio.sleep(2 * PAUSE_S)
-            await self._follow(advice, service)
+            if refusal := await self._follow(advice, service):  # a singleton still waits for its silent node
+                await self._follow(refusal, service)
+                await asyncio.sleep(2 * PAUSE_S)
+                await self._follow(advice, service)
 
     async def _give_up(self, action: str, service: str, volume: str) -> None:
         """Start a service without its data, and get that data back as zlayer advises. `action`: "release" the volume
@@ -174,7 +181,8 @@ class Hurry:
     async def _follow_why(self, service: str) -> None:
         await self._follow((await self._site.control.why.explain(service)).fix, service)
 
-    async def _follow(self, advice: str, service: str) -> None:
+    async def _follow(self, advice: str, service: str) -> str:
+        """Type the first command of an advice, and return its refusal, if any."""
         for line in read_commands(advice, service)[:1]:
             self._log.append(f"advice: {line}")
             try:
@@ -182,6 +190,8 @@ class Hurry:
             except ZlayerError as exc:
                 if not (self._site.has_outage or read_commands(str(exc), service)):
                     raise ViolationError(f"8: the advice fails, and names no other: {exc}; {self._log}") from exc
+                return str(exc)
+        return ""
 
     def _check_restored(self) -> None:
         """Check the disks, because the operator may have stopped a service that has its data."""

@@ -57,8 +57,18 @@ class VolumeViews:
             raise ConflictError(
                 f"volume {volume_name(key)} is bound to no node",
                 why="it was released, and no replica has used it since",
+                fix=self._advise_on_released(key),
             )
         return node
+
+    def _advise_on_released(self, key: VolumeKey) -> str:
+        """A singleton on a silent node keeps its successor from starting, also after the release of its volume."""
+        nodes, reports = self._cache.snapshot(self._tables.nodes), self._cache.snapshot(self._tables.stats)
+        for user in self.users(key):
+            if (user.node,) in nodes and (user.node,) not in reports:
+                name = nodes[user.node or "",].value.name
+                return f"if {name} is switched off, let {user.name} start elsewhere, and repeat: zlayer node lost {name}"
+        return f"let a service that uses it start, and repeat the command; zlayer why {key[0]} shows what it waits for"
 
     def users(self, key: VolumeKey) -> Sequence[Allocation]:
         """Return the replicas that may write to the volume."""
