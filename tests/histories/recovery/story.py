@@ -415,6 +415,7 @@ class Story:
         if is_renamed := not steps and self._restore_chance.random() < 0.25:
             await self.rename()
             await self.backup()
+            self.moment = None  # it may lie before the first base under the new name, and is then refused
         await self.recovery(recover=lambda site: self._recover_in_hurry(site, steps, is_renamed=is_renamed))
 
     async def recovery(
