@@ -48,6 +48,7 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: dict[str, tuple[str, ...]] = {}  # by an env file that a build has copied: its variables for the browser
     consents: tuple[str, ...] = ()  # only in a request: hashes of the outside paths that the sender has agreed to send
     insertions: Insertions | None = None  # None: no compose project, or a sender of release 0.6.0 or earlier
+    guesses: int = 0  # the edition of the release whose guesses made the deployment; 0: 0.6.0 or earlier, or none
 
     @property
     def given_secrets(self) -> set[str]:

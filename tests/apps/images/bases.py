@@ -39,7 +39,7 @@ FRAMEWORKS = _Debian13(
     "frameworks-13",
     is_base=True,
     debian=(
-        *("rails", "puma", "ruby-pg", "ruby-sidekiq", "tzdata"),
+        *("rails", "puma", "ruby-pg", "ruby-mysql2", "ruby-sqlite3", "ruby-sidekiq", "tzdata"),
         *("php-cli", "php-pgsql", "php-laravel-framework"),
     ),
 )

@@ -4,6 +4,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,10 +15,15 @@ from rig.cli.builder_node import set_memory, usual_weight
 from rig.cli.docker_engine import DockerEngine
 from rig.images import start_registry
 from rig.instance import Instance
+from rig.namespaces import need
 from rig.warm import run_warm
 
 ADDRESS = "192.0.2.2"  # of the node, in its namespace
 HUB = "127.0.0.1:5000"  # answers for Docker Hub
+_CHROMIUM = (
+    "--headless --no-sandbox --disable-gpu --disable-quic --disable-background-networking --no-proxy-server "
+    "--disable-dev-shm-usage --ignore-certificate-errors --virtual-time-budget=5000 --dump-dom"
+)
 
 
 class AppServer:
@@ -59,6 +65,14 @@ class AppServer:
     def curl(self, url: str, *options: str) -> str:
         """Return the body of a successful response. Every host leads to the node."""
         return self.node.inside("curl", "-fsSk", "--connect-to", f"::{ADDRESS}:", *options, url)
+
+    def render(self, url: str) -> str:
+        """Return the page as Chromium shows it after its scripts have run. Every host leads to the node."""
+        need("chromium", "chromium")
+        with tempfile.TemporaryDirectory(prefix="zlayer-chromium-", dir="/var/tmp") as profile:
+            options = [f"--user-data-dir={profile}", f"--host-resolver-rules=MAP * {ADDRESS}", *_CHROMIUM.split()]
+            argv = self.node.space.enter(["chromium", *options, url])
+            return subprocess.run(argv, capture_output=True, text=True, timeout=120, check=True).stdout
 
 
 @contextlib.contextmanager

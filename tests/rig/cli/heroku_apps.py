@@ -15,9 +15,9 @@ from rig.cli.source_apps import write_app
 
 _APP_JSON = '{"addons": ["heroku-postgresql"]}'
 _RAILS_NEW = (
-    "cd / && rails new shop --minimal --no-skip-active-job --database=postgresql --skip-bundle --skip-git --skip-docker"
+    "cd / && rails new shop --minimal --no-skip-active-job --database={database} --skip-bundle --skip-git --skip-docker"
     " --skip-asset-pipeline --skip-test --skip-rubocop --skip-brakeman --skip-ci && cd shop"
-    " && printf 'gem \"%s\"\\n' rails pg puma sidekiq >Gemfile && bundle lock --local"
+    " && printf 'gem \"%s\"\\n' rails puma {gems} >Gemfile && bundle lock --local"
 )
 _RAILS = {
     "Dockerfile": """\
@@ -116,6 +116,8 @@ class Console extends \\Illuminate\\Foundation\\Console\\Kernel {
 class Routes extends \\Illuminate\\Support\\ServiceProvider {
     public function boot() {
         Route::get("/", fn () => Crypt::decrypt(Crypt::encrypt(config("app.key"))));
+        Route::get("/app.js", fn () => response("document.title = 'ran'")->header("Content-Type", "text/javascript"));
+        Route::get("/page", fn () => '<script src="'.asset("app.js").'"></script>');
         Route::post("/orders/{name}", function ($name) { dispatch(new Bill($name)); });
         Route::get("/bills", fn () => DB::table("bills")->orderBy("name")->pluck("name")->join(","));
         Route::get("/receipts", fn () => implode(",", array_map("basename", glob(storage_path("app/*")))));
@@ -124,6 +126,7 @@ class Routes extends \\Illuminate\\Support\\ServiceProvider {
 """,
     "config/app.php": """\
 <?php return ["env" => env("APP_ENV"), "key" => env("APP_KEY"), "cipher" => "AES-256-CBC", "locale" => "en",
+    "url" => env("APP_URL"), "asset_url" => env("ASSET_URL"),
     "providers" => Illuminate\\Support\\ServiceProvider::defaultProviders()->merge([App\\Routes::class])->toArray()];
 """,
     "config/database.php": """\
@@ -153,13 +156,29 @@ class Routes extends \\Illuminate\\Support\\ServiceProvider {
 
 def write_rails(folder: Path) -> Path:
     """Write the project, on top of what `rails new` writes."""
+    write_new_rails(folder, "postgresql", "pg sidekiq")
+    return write_app(folder, _RAILS)
+
+
+def write_new_rails(folder: Path, database: str, gems: str) -> Path:
+    """Write what `rails new` writes, with a Dockerfile and only these further gems."""
     with tempfile.TemporaryDirectory(prefix="zlayer-rails-", dir="/var/tmp") as root:
         unpack(build(FRAMEWORKS), Path(root))
         script = 'mount --rbind /dev "$0/dev" && exec chroot "$0" sh -c "$1"'
-        argv = ["unshare", "--mount", "--net", "sh", "-c", script, root, _RAILS_NEW]
+        argv = [
+            "unshare",
+            "--mount",
+            "--net",
+            "sh",
+            "-c",
+            script,
+            root,
+            _RAILS_NEW.format(database=database, gems=gems),
+        ]
         subprocess.run(argv, check=True, timeout=300, env={"PATH": "/usr/sbin:/usr/bin", "LANG": "C.UTF-8"})
         shutil.copytree(f"{root}/shop", folder)
-    (write_app(folder, _RAILS) / "bin/docker-entrypoint").chmod(0o755)
+    write_app(folder, {name: _RAILS[name] for name in ("Dockerfile", "bin/docker-entrypoint")})
+    (folder / "bin/docker-entrypoint").chmod(0o755)
     return folder
 
 

@@ -27,6 +27,14 @@ _RENDERED_LATER = {  # by a framework's output
     rb"astro|svelte": "write `export const prerender = false` in the pages that query it",
     rb"[Nn]itro|[Nn]uxt": "remove the pages that query it from `prerender` in nuxt.config",
 }
+# By the command that updates the lock file: the error of an installation that may not change that file
+_OLD_LOCK = {
+    "pnpm install": rb"ERR_PNPM_(OUTDATED_LOCKFILE|LOCKFILE_CONFIG_MISMATCH)",
+    "npm install": rb"`npm ci` can only install packages when",
+    "yarn install": rb"Your lockfile needs to be updated|YN0028",
+    "bun install": rb"lockfile had changes, but lockfile is frozen",
+    "poetry lock": rb"pyproject\.toml changed significantly since poetry\.lock",
+}
 _DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
 # Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
 _SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
@@ -145,6 +153,18 @@ def advise_on_database(output: bytes) -> str:
         return ""
     remedies = (remedy for mark, remedy in _RENDERED_LATER.items() if re.search(mark, output))
     return f"a build cannot reach the database: {next(remedies, 'query it only while the app runs')}"
+
+
+def find_lock_error(output: bytes) -> bytes:
+    """Return the line in which a package manager refuses an outdated lock file, or nothing."""
+    errors = re.compile(b"|".join(_OLD_LOCK.values()))
+    return next(filter(errors.search, output.split(b"\n")), b"")
+
+
+def advise_on_lock(output: bytes) -> str:
+    """Return the advice for a build that failed because of an outdated lock file; empty for any other failure."""
+    command = next((command for command, error in _OLD_LOCK.items() if re.search(error, output)), "")
+    return command and f"the lock file is older than the list of packages: type `{command}`, and commit the lock file"
 
 
 def advise_on_snap(program: str, context: Path, home: Path) -> str:

@@ -29,6 +29,7 @@ from zlayer.cli.ship.build_core import (
     PROGRAMS,
     BuildOrder,
     advise_on_database,
+    advise_on_lock,
     advise_on_machine,
     advise_on_snap,
     advise_on_syntax,
@@ -37,6 +38,7 @@ from zlayer.cli.ship.build_core import (
     build_into_store,
     can_write_layout,
     export_command,
+    find_lock_error,
     find_pushed_digest,
     is_legacy_builder,
     needs_store,
@@ -178,7 +180,7 @@ class ProgramBuilder:
             platforms, is_mac = (platform, str(this_platform())), sys.platform == "darwin"
             fix = advise_on_machine(self._docker_builder, finished.output, platforms, is_mac=is_mac)
             fix = fix or advise_on_syntax(self.name, self._version_output, finished.output)
-            fix = fix or advise_on_database(finished.output)
+            fix = fix or advise_on_database(finished.output) or advise_on_lock(finished.output)
             if self.scratch is not None:
                 fix = fix or advise_on_snap(self.name, order.context, Path.home().resolve())
             raise _failure(self.name, order, finished, fix)
@@ -234,9 +236,12 @@ class _ReadableImage:
 
 
 def print_last_lines(program: str, output: bytes) -> None:
-    """Print the end of a program's output."""
+    """Print the end of a program's output. Package managers print many lines after an error about a lock file."""
     click.echo(f"  the last lines of {program}:", err=True)
-    for line in last_lines(_QUOTED_STEP.sub(rb"\1", output), SHOWN_LINES):
+    lines = last_lines(_QUOTED_STEP.sub(rb"\1", output), SHOWN_LINES)
+    if (error := last_lines(find_lock_error(output), 1)) and error[0] not in lines:
+        lines = [*error, "…", *lines]
+    for line in lines:
         click.echo(f"  | {printable(line)}", err=True)
 
 

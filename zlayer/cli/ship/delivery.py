@@ -242,6 +242,7 @@ class Delivery:
             self._origins,
             own_files=tuple(sorted(own_files)),
             contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
+            guesses=self.source.guesses or (view.origins or Origins()).guesses,
             paths=files.records if files is not None else {},
             project=name_project(self.source.folder) if values is not None else (),
         )

@@ -13,7 +13,7 @@ from zlayer.cli.images.local_images import Blob, LocalImage
 from zlayer.cli.images.piped_archive import folder_for_large_files
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
-from zlayer.cli.ship.build_core import PROGRAMS, BuildOrder, advise_on_syntax
+from zlayer.cli.ship.build_core import PROGRAMS, BuildOrder, advise_on_lock, advise_on_syntax
 from zlayer.cli.ship.builders import Builder, BuiltImage, choose_program, join_built, print_last_lines
 from zlayer.cli.ship.context_archive import write_archive
 from zlayer.cli.ship.programs import MAX_OUTPUT_BYTES, last_lines
@@ -79,7 +79,7 @@ class NodeBuilder:
                     line.clear()
                     print_last_lines(f"the build on {self.name}", output)
                     texts = {name: part.error.get(name, "") for name in ("where", "why", "fix")}
-                    texts["fix"] = advise_on_syntax("buildah", output, output) or texts["fix"]
+                    texts["fix"] = advise_on_syntax("buildah", output, output) or advise_on_lock(output) or texts["fix"]
                     raise BuildFailedError(
                         f"{part.error.get('what', 'the build failed')}; nothing was deployed", **texts
                     )

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from zlayer.convert.apps.findings import OWN_URL, Runtime
 from zlayer.convert.apps.project import Project, find
-from zlayer.convert.apps.variables import PUBLIC, list_variables
+from zlayer.convert.apps.variables import LOCAL_ADDRESS, PUBLIC, list_variables
 from zlayer.errors import InvalidError
 
 STRIPPED_PATH = "/backend"  # for an API whose own paths have no common start
@@ -32,6 +32,8 @@ _BUILD_SCRIPT = re.compile(r"(scripts|tools)/.*|set-?env\.\w+")
 # The settings of build tools. Pages load files such as src/config.js, which often have the API's address
 _OF_TOOLS = r"([\w.-]+[.-]|(.*/)?(vite|vitest|webpack|next|vue)[\w.]*)config[\w.]*$|(.*/)?[\w.-]*[pP]roxy[\w.]*$"
 _OF_BROWSERS = rf"^(?!{_OF_TOOLS}|(.*/)?(scripts|server)/|(src/)?(app|pages)/api/)"
+_ADDRESS = re.compile(r"(?:\w+://[^/]*)?((?:/[\w.-]+)*/?)")
+_ADMIN = r"""path\(\s*r?["']\^?([\w/-]*\w)/["'], *admin\.site\.urls"""
 _OWN_ROUTES = r"^(src/)?(app|pages|routes|server)/api/"
 
 
@@ -103,7 +105,48 @@ def connect(
         paths.setdefault("/api", False)
     if api.locate(r"""\.(use|mount)\(\s*["']/uploads["']"""):
         paths.setdefault("/uploads", False)
+    admin = _list_admin_paths(api, api_runtime, paths)
+    is_free = admin and not (front.locate(rf"""["'`]{admin[0]}\b""") or front.match(rf"{admin[0]}[/.]"))
+    if is_free and STRIPPED_PATH not in paths and not api.keeps_guesses:
+        paths |= dict.fromkeys(admin, False)
     return Connection(front_env, _describe_site(api, api_runtime, paths), paths)
+
+
+def connect_in_image(
+    pages: Project, app: Project, runtime: Runtime, examples: Mapping[str, str], given: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the variables that lead pages to the server in their own image, and make that server accept them.
+    `examples`: the values on a laptop. `given`: those that the user has written, which may name another API."""
+    env = {}
+    for name in find_api_calls(pages).variables:
+        if not PUBLIC.fullmatch(name) or not pages.locate(rf"\b{name}\b", _OF_BROWSERS):
+            continue
+        default = _find_default(pages, name)
+        if _is_elsewhere(given.get(name) or default or "") or default == "":  # an empty default means the own server
+            continue
+        # A server that renders pages often calls an API that is not in the project
+        if runtime.is_front_end and f":{runtime.port}" not in (examples.get(name) or default or ""):
+            continue
+        path = _find_path(pages, name, examples)
+        env[name] = path if path and not runtime.is_front_end else OWN_URL + path
+    if not runtime.is_front_end:
+        env |= {
+            name: url
+            for name, url in _describe_site(app, runtime, {}).items()
+            if not _is_elsewhere(given.get(name, ""))
+        }
+    return env
+
+
+def warn_of_admin(api: Project, runtime: Runtime, paths: Mapping[str, bool]) -> Iterator[str]:
+    """Yield a warning if Django's admin is not at its usual path."""
+    if not (admin := _list_admin_paths(api, runtime, paths)):
+        return
+    if STRIPPED_PATH in paths:
+        yield f"Django's admin is at {STRIPPED_PATH}{admin[0]}/, because {admin[0]}/ belongs to the front end"
+    else:
+        what = f"the front end answers {' and '.join(admin)}, which Django's admin needs"
+        yield f"{what}. Try: copy an endpoint of api in zlayer.yaml for each, with a new name and that `path`"
 
 
 def warn_of_local_calls(project: Project, known: Mapping[str, str]) -> Iterator[str]:
@@ -155,10 +198,32 @@ def _refuse_fixed_address(project: Project, local_file: str) -> None:
 
 def _find_path(project: Project, name: str, examples: Mapping[str, str]) -> str:
     """Return the path that the variable's value has on a laptop."""
-    default = project.find(rf"""\b{name}\b["'\])]*\s*(?:\|\||\?\?)\s*["'`]([^"'`\s]*)""")
-    for value in filter(None, (default, examples.get(name))):
-        return find(r"^(?:\w+://[^/]*)?((?:/[\w.-]+)*/?)$", value).removesuffix("/")
-    return ""
+    default, example = _find_default(project, name), examples.get(name, "")
+    is_example_first = _ADDRESS.fullmatch(example) and not project.keeps_guesses  # and not a text such as YOUR_URL
+    address = _ADDRESS.fullmatch((example or default or "") if is_example_first else (default or example))
+    if address is None or {".", ".."} & {*address[1].split("/")}:
+        return ""
+    return address[1].removesuffix("/")
+
+
+def _find_default(project: Project, name: str) -> str | None:
+    """Return the value that the code takes without the variable."""
+    defaults = project.search(rf"""\b{name}\b["'\])]*\s*(?:\|\||\?\?)\s*["'`]([^"'`\s]*)""")
+    return next((match[1] for _, match in defaults), None)
+
+
+def _is_elsewhere(value: str) -> bool:
+    """Return whether a value names a host that is neither the laptop nor the project's former platform."""
+    return "://" in value and not (LOCAL_ADDRESS.search(value) or re.search(_HOSTED_URL, f'"{value}'))
+
+
+def _list_admin_paths(api: Project, runtime: Runtime, paths: Mapping[str, bool]) -> list[str]:
+    """Return the paths of Django's admin and of its static files that do not lead to the API."""
+    if not runtime.settings or not (admin := api.find(_ADMIN, r"urls\.py$")):
+        return []
+    static = api.find(r"""^ *STATIC_URL *= *["']/?([\w/-]*\w)/?["']""") or "static"
+    wanted = (f"/{admin.lstrip('/')}", f"/{static}/admin")
+    return [path for path in wanted if not any(f"{path}/".startswith(f"{known}/") for known in paths)]
 
 
 def _describe_site(api: Project, runtime: Runtime, paths: Mapping[str, bool]) -> dict[str, str]:

@@ -38,6 +38,8 @@ def find_sqlite(
             value = "file:app.db"
         if value.startswith("django.db.backends.") and not project.is_established:
             continue  # a module, whose name looks like that of a file
+        if name not in env and "db" in storage.databases and not project.keeps_guesses:
+            continue  # an address for laptops
         if match := re.fullmatch(_SQLITE_FILE, value):
             storage = replace(storage, has_sqlite=True)
             if name not in env or not storage.keeps(posixpath.join(project.home, match[1])):

@@ -15,6 +15,7 @@ from zlayer.spec.flow import quote_text, to_flow_style
 
 NO_VALUE = "  # not in .env"
 RECREATE = "update: {strategy: recreate}"
+_MAX_ENDPOINT_CHARS = 15
 _SCHEDULER = re.compile(r"\b(beat|clock|scheduler|cron)\b| -B\b")
 
 Endpoints = Sequence[Mapping[str, object]]
@@ -44,7 +45,21 @@ def _write_database(database: Database) -> list[str]:
     lines = [f"{key}: {to_flow_style(value)}" for key, value in database.describe_service().items()]
     if database.has_tls:
         lines.insert(1, "# The app demands TLS. This key is public, so it adds no protection")
+    if database.has_siblings:
+        lines.insert(1, "# The image's user may use only one database. This runs once, when the server is created")
     return lines
+
+
+def _name_endpoint(wished: str, taken: set[str]) -> str:
+    """Return a valid name that is not taken, and add it to those."""
+    name = whole = service_name(wished)
+    number = 1
+    while len(name) > _MAX_ENDPOINT_CHARS or name in taken:
+        suffix = f"-{number}" if number > 1 else ""
+        name = whole[: _MAX_ENDPOINT_CHARS - len(suffix)].rstrip("-") + suffix
+        number += 1
+    taken.add(name)
+    return name
 
 
 class _AppServices:
@@ -107,11 +122,12 @@ class _AppServices:
         yield "endpoints:  # " + (
             "for a domain: protocol: https, host: DOMAIN" if "" in paths else "with the protocol and host of web"
         )
+        names: set[str] = set()
         for path, is_stripped in paths.items():
             for endpoint in self._endpoints:
                 fields = {**endpoint, **port}
                 if path:
-                    fields |= {"name": service_name(f"{endpoint['name']}{path}"), "path": path}
+                    fields |= {"name": _name_endpoint(f"{endpoint['name']}{path}", names), "path": path}
                 if is_stripped:
                     fields["strip_prefix"] = True
                 yield f"  - {to_flow_style(fields)}"
@@ -195,7 +211,8 @@ class _AppServices:
             yield "init_process: true"
         if self._app.guards_files and not process.schedule:
             yield "keep_files: true  # after a crash or a reboot, the replica has the files that it had written"
-            yield "disposable: []  # paths outside of volumes whose files a ship may delete"
+            paths = to_flow_style([*self._runtime.disposable])
+            yield f"disposable: {paths}  # paths outside of volumes whose files a ship may delete"
 
     def _write_release(self) -> Iterator[str]:
         if (release := self._runtime.processes.get(RELEASE)) is None:

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from zlayer.convert.apps.data import Data, find_data
 from zlayer.convert.apps.existing_databases import check_databases
-from zlayer.convert.apps.findings import RELEASE, App, Runtime
+from zlayer.convert.apps.findings import RELEASE, App, Runtime, Variables
+from zlayer.convert.apps.folder_commands import read_declared
 from zlayer.convert.apps.languages import BY_MARKER, PAGES_LANGUAGE
-from zlayer.convert.apps.platforms import read_platforms
 from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.stand_ins import choose_stand_ins
 from zlayer.convert.apps.storage import CONTENT_FILE, Storage, has_files
-from zlayer.convert.apps.system_packages import list_libraries
+from zlayer.convert.apps.system_packages import list_disposable, list_libraries
 from zlayer.convert.apps.values import Values, choose_values
 from zlayer.convert.apps.variables import list_variables
 from zlayer.errors import InvalidError
@@ -54,7 +54,7 @@ def complete_app(project: Project, marker: str, runtime: Runtime, values: Values
         stand_ins = choose_stand_ins(project, runtime, variables, reads.wanted, examples)
         variables = replace(variables, stand_ins=stand_ins)
     storage = replace(data.storage, databases=kept)
-    runtime = _with_push(project, runtime, storage)
+    runtime = _with_tables(project, runtime, storage, variables)
     warnings = (*runtime.warnings, *data.warnings, *_warn_of_filled_volumes(project, storage), *variables.warnings)
     warnings += tuple(islice(_warn_of_outside_files(project), 1))
     warnings += tuple(islice(_warn_of_unused_schema(project, runtime, storage, values.deployment), 1))
@@ -63,7 +63,7 @@ def complete_app(project: Project, marker: str, runtime: Runtime, values: Values
 
 def read_runtime(project: Project, marker: str) -> Runtime:
     """Return how the app is built and started, which may be without any process. Raises ZlayerError."""
-    language, declared = BY_MARKER.get(marker, PAGES_LANGUAGE), read_platforms(project)
+    language, declared = BY_MARKER.get(marker, PAGES_LANGUAGE), read_declared(project)
     unread = project.load_code(language.code)
     runtime: Runtime = importlib.import_module(language.reader).read(project, declared)
     warnings = [*declared.warnings]
@@ -77,13 +77,36 @@ def read_runtime(project: Project, marker: str) -> Runtime:
     words = {word for process in runtime.processes.values() for word in process.command.split()}
     libraries = runtime.recipe.libraries | list_libraries(runtime.packages, words) | declared.system_packages
     recipe = replace(runtime.recipe, libraries=libraries)
-    return replace(runtime, recipe=recipe, warnings=(*warnings, *runtime.warnings))
+    disposable = list_disposable(runtime.packages | libraries, recipe.user_home)
+    return replace(runtime, recipe=recipe, disposable=disposable, warnings=(*warnings, *runtime.warnings))
 
 
 def read_examples(project: Project) -> dict[str, str]:
     """Return the variables of files such as .env.example, which are often no valid files of variables."""
     text = "\n".join(map(project.read, project.match(_EXAMPLES)))
     return dict(re.findall(r"""(?m)^(?:export )?([A-Z][A-Z0-9_]{0,99}) *= *["']?([^"'\s]{0,300})""", text))
+
+
+def _with_tables(project: Project, runtime: Runtime, storage: Storage, variables: Variables) -> Runtime:
+    """Return the app with the guessed step for its tables, unless that step names another database than the app gets.
+
+    Templates leave the settings of a database that the app has never used."""
+    schema, release = runtime.schema, runtime.processes.get(RELEASE)
+    if schema is None or project.keeps_guesses or not ("db" in storage.databases or storage.has_sqlite):
+        return _with_push(project, runtime, storage)
+    engines = {database.engine for database in storage.databases.values()}
+    if storage.has_sqlite:
+        engines.add("sqlite")
+    values = [variables.env[name] for name in schema.variables if name in variables.env]
+    # Migrations also run on an existing database to which the user has agreed
+    is_existing = any(value.startswith("$S:") for value in values) or bool(variables.replaced_databases)
+    is_new = schema.engine in ("", *engines) and (not schema.variables or any(one[:3] != "$S:" for one in values))
+    if is_new or (release is not None and (is_existing or schema.tool == "prisma")):
+        return _with_push(project, runtime, storage)
+    what = f"{schema.file} names another database than the app gets, so {schema.tool} creates no tables"
+    processes = {name: process for name, process in runtime.processes.items() if name != RELEASE}
+    warnings = (*runtime.warnings, f"{what}. Try, if the app needs that: correct the file, and add `release`")
+    return replace(runtime, processes=processes, warnings=warnings)
 
 
 def _with_push(project: Project, runtime: Runtime, storage: Storage) -> Runtime:

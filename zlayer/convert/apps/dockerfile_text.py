@@ -11,7 +11,7 @@ from zlayer.convert.apps.variables import STAND_IN, is_public
 from zlayer.model.deployment import WRITTEN_DOCKERFILE
 
 DOCKERFILE = WRITTEN_DOCKERFILE  # Railway and Render would build the user's present production from `Dockerfile`
-_OF_FULL_IMAGES = frozenset({"openssl", "ca-certificates", "curl", "make", "git"})
+_OF_FULL_IMAGES = frozenset({"openssl", "ca-certificates", "curl", "make", "git", "g++", "python3"})
 _AND = " \\\n && "
 
 

@@ -34,6 +34,7 @@ class Declared(msgspec.Struct, frozen=True, kw_only=True):
     wanted: Set[str] = frozenset()  # all variables, also those without a value
     site: str = ""  # the output folder of a static site
     system_packages: Set[str] = frozenset()  # of Debian
+    versions: Mapping[str, str] = {}  # of `nodejs` and `python` at Replit
     functions: str = ""  # a file that only Vercel can run
     storage: Storage = Storage()
     warnings: tuple[str, ...] = ()
@@ -54,7 +55,9 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     installed: str = ""  # the folder that `install` fills
     after_install: tuple[str, ...] = ()
     build: tuple[str, ...] = ()  # shell commands that run after the source is copied
-    build_cache: str = ""  # a folder that the next build gets, but not the image
+    # A folder that the next build gets, but not the image. Its entries must be addressed by their content
+    build_cache: str = ""
+    user_home: str = ""  # of the user who runs the app
     secrets: Mapping[str, str] = {}  # files that only the build gets, by their IDs
 
 
@@ -70,6 +73,15 @@ class OwnImage(NamedTuple):
 
     file: str
     passes_arguments: bool  # its ENTRYPOINT runs another command if it gets one
+
+
+class Schema(NamedTuple):
+    """The database that the settings of a tool for tables name."""
+
+    tool: str
+    file: str
+    engine: str  # a key of ENGINES, `sqlite`, or the tool's own word; empty: unknown
+    variables: Set[str] = frozenset()  # one of them has its address; none: the file has it
 
 
 class Runtime(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +105,8 @@ class Runtime(msgspec.Struct, frozen=True, kw_only=True):
     breaks_with_root_path: bool = False  # it finds none of its routes if uvicorn knows a path that the proxy removes
     commands: str = ""  # those of its processes and its build, with the scripts that they run
     push: Process | None = None  # creates the tables from a schema without migrations
+    schema: Schema | None = None
+    disposable: tuple[str, ...] = ()  # paths at which its programs write their own settings
     settings: str = ""  # the text of Django's settings module
     warnings: tuple[str, ...] = ()
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from zlayer.convert.apps.api_calls import find_api_calls
 from zlayer.convert.apps.detect import read_runtime
 from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
+from zlayer.convert.apps.folder_commands import SERVES_FILES, find_started_folder
 from zlayer.convert.apps.languages import BY_MARKER, PAGES, find_app_folders, why_not_deployed
 from zlayer.convert.apps.node.package_json import is_workspace
 from zlayer.convert.apps.project import Project, check_plain
@@ -15,7 +16,6 @@ from zlayer.errors import InvalidError, NotFoundError
 
 _MOBILE = re.compile(r'"(expo|react-native|electron|@tauri-apps/api|@nativescript/core)" *:')
 _PAGE_FOLDERS = re.compile(r"(?i)(front-?end|client|web|ui|www)/index\.html")
-_SERVES_FILES = r"express\.static|serveStatic|sendFile|StaticFiles|static_folder|send_from_directory|STATICFILES_DIRS"
 _SERVER_PACKAGES = frozenset({"express", "fastify", "hono", "koa", "elysia", "fastapi", "flask", "django"})
 _NO_COMMAND = "a server whose start command is unknown"
 
@@ -61,10 +61,11 @@ def find_layout(root: Project, marker: str, choose: Choose) -> Layout:
     left_out = {folder: why for folder in markers if (why := _why_left_out(root, folder))}
     markers = {folder: one for folder, one in markers.items() if folder not in left_out}
     own = _read_root(root, marker, markers)
-    if own is not None and _contains_all(root, own, markers):
+    started = find_started_folder(root) if markers else ""
+    if own is not None and started not in markers and _contains_all(root, own, markers):
         return read_single(root, marker)._replace(left_out=left_out)
     if own is not None:
-        markers = {folder: one for folder, one in markers.items() if not _belongs_to(own, folder)}
+        markers = {folder: one for folder, one in markers.items() if folder == started or not _belongs_to(own, folder)}
         own = _read_part(root.without(markers), marker)
     elif pages := next(filter(_PAGE_FOLDERS.fullmatch, root.names), ""):
         markers.setdefault(posixpath.dirname(pages), PAGES)
@@ -77,7 +78,8 @@ def find_layout(root: Project, marker: str, choose: Choose) -> Layout:
             left_out[folder] = found
     # The root's file may list the packages of the only app, whose code is in a folder
     shares_language = len(parts) == 1 and own is None and BY_MARKER.get(parts[0].marker) == BY_MARKER.get(marker, "")
-    if shares_language and not is_workspace(root) and (single := read_single(root, marker)).parts[0].runtime.processes:
+    shares_packages = shares_language and not is_workspace(root) and started not in markers
+    if shares_packages and (single := read_single(root, marker)).parts[0].runtime.processes:
         return single._replace(left_out=left_out)
     if not parts and marker:
         return read_single(root, marker)._replace(left_out=left_out)
@@ -85,7 +87,7 @@ def find_layout(root: Project, marker: str, choose: Choose) -> Layout:
         why = "; ".join(f"{folder}: {reason}" for folder, reason in list(left_out.items())[:10])
         fix = f"name the folder of an app: zlayer ship {next(iter(left_out), 'FOLDER')}. Or write a Dockerfile"
         raise NotFoundError("there is nothing to ship", why=why, fix=fix)
-    layout = _assign_roles(parts, own, left_out, choose)
+    layout = _assign_roles(parts, own, started, left_out, choose)
     _check_api(layout)
     return layout
 
@@ -140,7 +142,7 @@ def _is_served_by_server(root: Project, marker: str, markers: Mapping[str, str])
     """Return whether the code in one folder serves the files of another."""
     whole = root.without(())
     whole.load_code(BY_MARKER[marker].code)
-    texts = {file: whole.code[file] for file, _ in whole.search(_SERVES_FILES)}
+    texts = {file: whole.code[file] for file, _ in whole.search(SERVES_FILES)}
     return any(
         _mentions(text, posixpath.basename(folder)) and not file.startswith(f"{folder}/")
         for file, text in texts.items()
@@ -174,7 +176,7 @@ def _read_folder(root: Project, folder: str, marker: str, own: Part | None) -> P
     """Return the app in a folder, or why it is left out; nothing for a library of the workspace."""
     is_optional = own is not None and own.runtime.site is None and not find_api_calls(own.project).variables
     if marker != PAGES and not (language := BY_MARKER[marker]).reader:
-        if is_optional:
+        if is_optional or (own is not None and not find_api_calls(own.project).has_any):
             return f"an app in {language.title} needs a Dockerfile"
         raise InvalidError(
             f"the app in {folder} is written in {language.title}, and needs a Dockerfile",
@@ -194,13 +196,16 @@ def _read_folder(root: Project, folder: str, marker: str, own: Part | None) -> P
     return part
 
 
-def _assign_roles(parts: Sequence[Part], own: Part | None, left_out: Mapping[str, str], choose: Choose) -> Layout:
+def _assign_roles(
+    parts: Sequence[Part], own: Part | None, started: str, left_out: Mapping[str, str], choose: Choose
+) -> Layout:
+    """`started`: the folder whose app the project's files for other platforms start."""
     fronts = [part for part in parts if part.runtime.is_front_end]
     servers = [part for part in parts if WEB in part.runtime.processes and part not in fronts]
     workers = [part for part in parts if part not in fronts and part not in servers]
     reasons = dict(left_out)
     if own is not None:
-        reasons |= _list_unrelated(own, fronts, servers)
+        reasons |= {folder: why for folder, why in _list_unrelated(own, fronts, servers) if folder != started}
         fronts, servers = ([part for part in kind if part.folder not in reasons] for kind in (fronts, servers))
     front, api = _choose("front end", fronts, choose), _choose("public server", servers, choose)
     reasons |= {part.folder or ".": "a second front end" for part in fronts if part is not front}

@@ -2,7 +2,7 @@
 
 import base64
 import re
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -27,9 +27,12 @@ from zlayer.convert.apps.findings import (
 from zlayer.convert.apps.languages import BUILT_MARKERS
 from zlayer.convert.apps.platforms import read_platforms
 from zlayer.convert.apps.project import Project, find, generate_secret
+from zlayer.convert.apps.rails_credentials import has_secret_key_base, read_master_key
 from zlayer.convert.apps.storage import Storage, refer_to_database
+from zlayer.convert.apps.variables import name_secret
 from zlayer.convert.dockerfile import Stage
 from zlayer.errors import InvalidError
+from zlayer.model.security.secrets import generated_prefix
 
 _PASSES_ARGUMENTS = re.compile(r"\$\{?[@*]")
 _WRAPPERS = ("tini", "dumb-init", "docker-php-entrypoint", "docker-entrypoint.sh", "/init")  # they run their arguments
@@ -38,6 +41,8 @@ _RAILS_DRIVERS = {
     "mysql2": ("mysql", "${URL:db:mysql2}"),
     "trilogy": ("mysql", "${URL:db:trilogy}"),
 }
+_SIGNING_KEY = "SECRET_KEY_BASE"
+_TRUSTS_PROXY = r"""trustProxies\(|\$proxies *= *["'\[]|forceScheme\(|forceHttps\("""
 _LARAVEL_CONNECTIONS = {"postgres": "pgsql", "mysql": "mysql"}
 
 
@@ -49,6 +54,7 @@ class _Needs(NamedTuple):
     processes: Processes
     env: Mapping[str, str]
     storage: Storage
+    warnings: tuple[str, ...] = ()
 
 
 def read_own_image(project: Project, file: str, stages: Sequence[Stage], port: int) -> Runtime:
@@ -59,7 +65,7 @@ def read_own_image(project: Project, file: str, stages: Sequence[Stage], port: i
     storage, user = needs.storage, next((stage.user for stage in reversed(stages) if stage.user), "root")
     for path in (path for stage in stages for path in stage.volumes if path.startswith("/")):
         storage = storage.with_own_volume(path, file)
-    warnings = [*declared.warnings]
+    warnings = [*declared.warnings, *needs.warnings]
     for path in storage.volumes if user.partition(":")[0] not in ("root", "0") else ():
         is_copied = project.match(f"^{re.escape(path.removeprefix(f'{project.home}/'))}/")
         if not is_copied and path.rpartition("/")[2] not in project.read(file):
@@ -83,9 +89,26 @@ def list_keys(project: Project, runtime: Runtime, draw: Callable[[int], bytes]) 
     """Return the secrets that the server cannot generate, by variable. `draw` returns that many random bytes."""
     if "laravel/framework" in runtime.packages:
         return {"APP_KEY": f"base64:{base64.b64encode(draw(32)).decode()}"}
-    keys = (project.read(file).strip() for file in ("config/credentials/production.key", "config/master.key"))
-    key = next(filter(None, keys), "") if "railties" in runtime.packages else ""
+    key = read_master_key(project) if "railties" in runtime.packages else ""
     return {"RAILS_MASTER_KEY": key} if key else {}
+
+
+def with_signing_key(project: Project, runtime: Runtime, deployment: str, stored: Collection[str]) -> Runtime:
+    """Return a Rails app with a generated SECRET_KEY_BASE, unless that would replace the one in its credentials, with
+    which IDs in its database are signed. `stored`: the server's secrets. Raises InvalidError."""
+    if "railties" not in runtime.packages or _SIGNING_KEY in runtime.env:
+        return runtime
+    generated = generate_secret(_SIGNING_KEY)
+    is_in_use = generated_prefix(deployment) + generated.removeprefix("$R:") in stored
+    is_key_stored = name_secret(deployment, "RAILS_MASTER_KEY") in stored
+    has_own = has_secret_key_base(project, is_key_stored=is_key_stored)
+    if has_own and not is_in_use:
+        return runtime
+    runtime = replace(runtime, env={**runtime.env, _SIGNING_KEY: generated})
+    if has_own:
+        what = f"the deployment keeps its generated {_SIGNING_KEY}; a new one would use that of the credentials"
+        return replace(runtime, warnings=(*runtime.warnings, what))
+    return runtime
 
 
 def _find_home(stages: Sequence[Stage]) -> str:
@@ -126,16 +149,20 @@ def _read_rails(project: Project, declared: Declared) -> _Needs | None:
     project.load_code(r"^(app|config|lib)/.*\.(rb|yml)$")
     processes, storage = with_process(declared.processes, RELEASE, "bin/rails db:prepare", "Rails"), declared.storage
     env = {"RAILS_ENV": "production", "RAILS_LOG_TO_STDOUT": "1", "RAILS_SERVE_STATIC_FILES": "1", **declared.env}
-    env.setdefault("SECRET_KEY_BASE", generate_secret("SECRET_KEY_BASE"))
+    production = find(r"^production:.*\n((?:(?: .*)?\n)*)", project.read("config/database.yml") + "\n")
+    further = dict(re.findall(r"(?m)^  (cache|queue|cable):(.*\n(?:(?:   .*)?\n)*)", production))  # those of Rails 8
     if driver := next((name for name in _RAILS_DRIVERS if name in gems), ""):
         engine, url = _RAILS_DRIVERS[driver]
         storage, env["DATABASE_URL"] = storage.with_database(engine, driver), url
-        production = find(r"^production:.*\n((?:(?: .*)?\n)*)", project.read("config/database.yml"))
-        for name in re.findall(r"(?m)^  (cache|queue|cable):", production):  # those of Rails 8
-            env[f"{name.upper()}_DATABASE_URL"] = f"{url}_{name}"
+        env |= {f"{name.upper()}_DATABASE_URL": f"{url}_{name}" for name in further}
+        if further and (mysql := storage.find_database("mysql")) is not None:
+            storage = replace(storage, databases={**storage.databases, "db": mysql._replace(has_siblings=True)})
     elif "sqlite3" in gems:
         storage = replace(storage, has_sqlite=True)
         env["DATABASE_URL"] = f"sqlite3:{project.home}/storage/production.sqlite3"
+        for name, settings in further.items():
+            if not re.search(r"(?m)^ +(database|url):", settings):  # as after `rails new --skip-kamal`
+                env[f"{name.upper()}_DATABASE_URL"] = f"sqlite3:{project.home}/storage/production_{name}.sqlite3"
     has_worker = list_services(without_web(processes)) != []
     if "sidekiq" in gems:
         storage, env["REDIS_URL"] = storage.with_database("redis", "sidekiq"), refer_to_database("redis")
@@ -178,7 +205,19 @@ def _read_laravel(project: Project, declared: Declared) -> _Needs | None:
         # A task that lasts until the next minute must not make the scheduler skip that minute
         scheduler = Process("php artisan schedule:run", file, "* * * * *", {"concurrency": "allow"})
         processes = {**processes, "scheduler": scheduler}
-    return _Needs("Laravel", {"laravel/framework"}, processes, env, storage)
+    warnings: tuple[str, ...] = ()
+    if not (project.locate(_TRUSTS_PROXY) or project.select("config/trustedproxy.php")):
+        warnings = (_advise_on_proxy(project),)
+        if not project.keeps_guesses:
+            env.setdefault("ASSET_URL", OWN_URL)
+    return _Needs("Laravel", {"laravel/framework"}, processes, env, storage, warnings)
+
+
+def _advise_on_proxy(project: Project) -> str:
+    what = "Laravel trusts no proxy, so its links, forms and redirects start with http://"
+    if middleware := project.select("app/Http/Middleware/TrustProxies.php"):  # before Laravel 11
+        return f"{what}. Try: write `protected $proxies = '*';` in {middleware[0]}"
+    return f"{what}. Try: call `$middleware->trustProxies(at: '*');` in withMiddleware of bootstrap/app.php"
 
 
 def _read_other(project: Project, declared: Declared) -> _Needs:

@@ -6,7 +6,15 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlayer.convert.apps.api_calls import connect, warn_of_hosted_calls, warn_of_local_calls, warn_of_redirects
+from zlayer.convert.apps.api_calls import (
+    connect,
+    connect_in_image,
+    warn_of_admin,
+    warn_of_hosted_calls,
+    warn_of_local_calls,
+    warn_of_redirects,
+)
+from zlayer.convert.apps.bundled_pages import list_bundled_pages
 from zlayer.convert.apps.detect import complete_app, read_examples
 from zlayer.convert.apps.findings import WEB, App, list_services
 from zlayer.convert.apps.layout import Layout, Part
@@ -14,6 +22,7 @@ from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.required_values import check_public_values
 from zlayer.convert.apps.storage import ENGINES, Database
 from zlayer.convert.apps.values import Values
+from zlayer.convert.apps.variables import name_secret
 from zlayer.convert.service_draft import service_name
 from zlayer.errors import InvalidError
 
@@ -22,12 +31,13 @@ API = "api"
 
 class PlannedApp(NamedTuple):
     """An app with the names of its services, by process. `paths`: those of its public endpoints, each with whether the
-    proxy removes it; the empty path is the whole domain."""
+    proxy removes it; the empty path is the whole domain. `addresses`: the variables that connect pages and API."""
 
     project: Project
     app: App
     services: Mapping[str, str]
     paths: Mapping[str, bool]
+    addresses: Mapping[str, str] = {}
 
 
 class Plan(NamedTuple):
@@ -51,19 +61,49 @@ def plan_apps(layout: Layout, read_values: Callable[[str], Values]) -> Plan:
         values[front.folder] = values[front.folder]._replace(fixed=connection.front_env)
         values[api.folder] = values[api.folder]._replace(fixed=connection.api_env)
         paths[api.folder] = connection.paths
+    bundled = [] if front is None or api is not None else [*list_bundled_pages(front.project, front.runtime)]
+    if front is not None and bundled and not front.project.keeps_guesses:
+        fixed = _connect_bundled(front, bundled, values[front.folder], read_values)
+        values[front.folder] = values[front.folder]._replace(fixed=fixed)
     apps = []
     for part, services in zip(parts, _name_services(layout), strict=True):
         app = complete_app(part.project, part.marker, part.runtime, values[part.folder])
         if not part.project.is_established:
             check_public_values(part.project, app)
+        known = {**app.variables.env, **app.variables.args}
         if part.runtime.is_front_end:
-            known = {**app.variables.env, **app.variables.args}
             hosted = warn_of_hosted_calls(part.project, known) if api is not None else ()
             app = replace(app, warnings=(*app.warnings, *warn_of_local_calls(part.project, known), *hosted))
+        elif part is front:
+            app = replace(app, warnings=(*app.warnings, *_warn_of_bundled(part.project, bundled, known)))
+        own_paths = paths.get(part.folder, {})
         if part is api:
-            app = replace(app, warnings=(*app.warnings, *warn_of_redirects(part.runtime, paths.get(part.folder, {}))))
-        apps.append(PlannedApp(part.project, app, services, paths.get(part.folder, {})))
+            admin = warn_of_admin(part.project, part.runtime, own_paths)
+            app = replace(app, warnings=(*app.warnings, *warn_of_redirects(part.runtime, own_paths), *admin))
+        if app.storage.media is not None:  # that service answers the path of the uploads
+            own_paths = {path: is_stripped for path, is_stripped in own_paths.items() if path != app.storage.media[0]}
+        apps.append(PlannedApp(part.project, app, services, own_paths, values[part.folder].fixed))
     return Plan(apps, _merge_databases(apps), _merge_secrets(apps), layout.left_out)
+
+
+def _connect_bundled(
+    server: Part, bundled: Sequence[Project], values: Values, read_values: Callable[[str], Values]
+) -> dict[str, str]:
+    """Return the variables of an app whose image has its front ends, too."""
+    fixed: dict[str, str] = {}
+    for pages in bundled:
+        local = {**values.inherited, **values.local, **read_values(pages.folder).local}
+        examples = {**read_examples(server.project), **read_examples(pages), **local}
+        fixed |= connect_in_image(pages, server.project, server.runtime, examples, {**local, **server.runtime.env})
+    # A value that the owner has stored wins
+    return {name: value for name, value in fixed.items() if name_secret(values.deployment, name) not in values.stored}
+
+
+def _warn_of_bundled(server: Project, bundled: Sequence[Project], known: Mapping[str, str]) -> Iterator[str]:
+    for pages in bundled:
+        if pages is not server:  # the server's own code may call localhost
+            yield from warn_of_local_calls(pages, known)
+            yield from warn_of_hosted_calls(pages, known)
 
 
 def _name_services(layout: Layout) -> Iterator[dict[str, str]]:

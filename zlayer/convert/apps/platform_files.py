@@ -112,3 +112,4 @@ class Replit(msgspec.Struct):
 
     nix: _Nix = msgspec.field(default_factory=_Nix)
     deployment: dict[str, Any] = {}
+    modules: Any = None

@@ -30,6 +30,7 @@ from zlayer.errors import InvalidError
 _ADDONS = {"postgres": "postgres", "redis": "redis", "key-value": "redis", "jawsdb": "mysql", "cleardb": "mysql"}
 _KEY_VALUE = ("redis", "keyvalue")
 _NIX_LANGUAGE = re.compile(r"\.\.\.|nodejs|python|npm|pnpm|yarn|bun|gcc|go\b")
+_REPLIT_MODULE = re.compile(r"'(nodejs|python)-(?:base-)?((?<=nodejs-)[1-9]\d|3\.(?:[89]|\d\d))[':]")
 _HEROKU_GRACE = "30s"  # a worker's tasks may rely on it
 _MAX_COMMAND_CHARS = 4000
 _RENDER_HOME = "/opt/render/project/src"
@@ -65,6 +66,7 @@ class _Reader:
         self._wanted: set[str] = set()
         self._site = self._functions = ""
         self._system_packages: set[str] = set()
+        self._versions: dict[str, str] = {}
         self._storage = Storage()
         self._warnings: list[str] = []
 
@@ -75,6 +77,7 @@ class _Reader:
             wanted=self._wanted,
             site=self._site,
             system_packages=self._system_packages,
+            versions=self._versions,
             functions=self._functions,
             storage=self._storage,
             warnings=tuple(self._warnings),
@@ -173,6 +176,8 @@ class _Reader:
     def read_replit(self, file: str) -> None:
         replit = self._project.decode(file, Replit)
         self.name_unused(file, self._add_nix_packages(replit.nix.packages))
+        if not self._project.keeps_guesses:
+            self._versions = dict(_REPLIT_MODULE.findall(str(replit.modules)))
         run = replit.deployment.get("run", "")
         if isinstance(run, list):
             run = run[-1] if run[:-1] in (["sh", "-c"], ["bash", "-c"]) else shlex.join(map(str, run))

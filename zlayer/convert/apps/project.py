@@ -40,6 +40,8 @@ class Project:
         self.excluded: tuple[str, ...] = ()  # the folders of other apps
         # A deployment of an earlier release exists, so rules that would change its services or volumes do not apply
         self.is_established = False
+        # A deployment of 0.6.0 or an earlier release exists, so the guesses that 0.7.0 has changed do not apply
+        self.keeps_guesses = False
 
     def within(self, folder: str, *, is_member: bool) -> "Project":
         """Return the files of the app in a folder."""
@@ -48,6 +50,7 @@ class Project:
         inner = Project(names, lambda name: self.read_start(prefix + name), lambda name: self.find_year(prefix + name))
         inner.folder, inner.root, inner.is_member, inner.is_established = folder, self, is_member, self.is_established
         inner.home = f"/app/{folder}" if is_member else "/app"
+        inner.keeps_guesses = self.keeps_guesses
         return inner
 
     def without(self, folders: Collection[str]) -> "Project":
@@ -55,6 +58,7 @@ class Project:
         prefixes = tuple(f"{folder}/" for folder in folders)
         rest = Project([name for name in self.names if not name.startswith(prefixes)], self.read_start, self.find_year)
         rest.root, rest.excluded, rest.is_established = self, tuple(folders), self.is_established
+        rest.keeps_guesses = self.keeps_guesses
         return rest
 
     def select(self, *names: str) -> list[str]:

@@ -55,6 +55,7 @@ ENGINES = {
 _NEWER_DRIVERS = ("@prisma/orm-postgres", "mysql-connector-python")  # 0.5.0 gave them no database
 # Debian's package ssl-cert makes these files in the official image
 _TLS = "ssl=on ssl_cert_file=/etc/ssl/certs/ssl-cert-snakeoil.pem ssl_key_file=/etc/ssl/private/ssl-cert-snakeoil.key"
+_GRANT = r"GRANT ALL ON `${URL:db.database}\_%`.* TO '${URL:db.user}'@'%';"
 
 
 class Database(NamedTuple):
@@ -63,12 +64,15 @@ class Database(NamedTuple):
     engine: str
     origin: str
     has_tls: bool = False
+    has_siblings: bool = False  # the app creates further databases in MySQL, whose names start with the first one's
 
     def describe_service(self) -> dict[str, object]:
         """Return the fields of its service."""
         fields = {self.engine: ENGINES[self.engine].version}
         if self.has_tls:
             fields["command"] = {"args": [word for option in _TLS.split() for word in ("-c", option)]}
+        if self.has_siblings:
+            fields["files"] = [{"target": "/docker-entrypoint-initdb.d/grant.sql", "mode": "0444", "content": _GRANT}]
         return fields
 
 

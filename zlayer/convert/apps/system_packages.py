@@ -24,6 +24,8 @@ _NEEDS = {
     "fluent-ffmpeg": _Need("ffmpeg"),
 }
 _PROGRAMS = {"rsync": "rsync", "make": "make", "curl": "curl ca-certificates"}  # that a command may name
+# What a program writes about itself below the user's home folder
+_SETTINGS = {"streamlit": (".streamlit",), "chromium": (".config/chromium", ".local/share/pki")}
 # Older pins have no wheels, so they are compiled against these
 OF_OLD_PYTHON = ("libffi8", "libjpeg62-turbo", "libpq5", "libtiff6", "libwebpmux3", "libwebpdemux2", "libopenjp2-7")
 # The names in Nix, as nixpacks.toml and .replit have them
@@ -43,6 +45,11 @@ def list_libraries(packages: Set[str], words: Set[str]) -> set[str]:
         packages = packages - {"fluent-ffmpeg"}
     needed = {name for package in packages & _NEEDS.keys() for name in _NEEDS[package].libraries.split()}
     return needed | {name for word in words & _PROGRAMS.keys() for name in _PROGRAMS[word].split()}
+
+
+def list_disposable(programs: Set[str], home: str) -> tuple[str, ...]:
+    """Return the paths that a ship may delete. `programs`: the packages of the app and of Debian."""
+    return tuple(f"{home}/{path}" for name, paths in _SETTINGS.items() if home and name in programs for path in paths)
 
 
 def list_headers(packages: Set[str]) -> set[str]:

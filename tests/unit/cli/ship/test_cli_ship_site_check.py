@@ -28,9 +28,23 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
+class Pages(Handler):
+    """Redirects to a page whose body is `page`, as an app that trusts no proxy does."""
+
+    protocol_version, page = "HTTP/1.1", b""
+
+    def do_GET(self) -> None:
+        self.send_response(200 if self.path == "/login" else 302)
+        self.send_header("Location", "http://shop.test/login")
+        self.send_header("Content-Type", "text/html")
+        self.send_header("Content-Length", str(len(self.page)))
+        self.end_headers()
+        self.wfile.write(self.page)
+
+
 @contextlib.contextmanager
-def serving(context: ssl.SSLContext | None = None):
-    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+def serving(context: ssl.SSLContext | None = None, handler: type[Handler] = Handler):
+    with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
         server.timeout = 20
         if context is not None:
             server.socket = context.wrap_socket(server.socket, server_side=True)
@@ -73,6 +87,24 @@ def test_the_status_is_reported_whatever_the_certificate(tmp_path: Path) -> None
     context.load_cert_chain(pem_file(tmp_path, "leaf.pem", leaf.chain_pem, leaf.key_pem))
     with serving(context) as port:
         assert warnings("https://shop.test/502", port) == "https://shop.test/502 answers 502. Try: zlayer logs shop/web"
+
+
+@pytest.mark.parametrize(
+    ("page", "blocked"),
+    [
+        (b"<SCRIPT defer src=http://shop.test/app.js></SCRIPT><![x", "http://shop.test/app.js"),
+        (b'<link href="http://shop.test:80/a.css" rel="stylesheet">', "http://shop.test:80/a.css"),
+        (b'<script src="/a.js"></script><script src="https://shop.test/a.js"></script>', ""),
+        (b'<!-- <script src="http://shop.test/a.js"></script> --><a href="http://shop.test/">', ""),
+        (b'<script src="http://shop.test.other/a.js"></script><script src="http://[">', ""),
+    ],
+)
+def test_an_https_page_with_a_plain_script_of_its_host_is_reported(tmp_path: Path, page: bytes, blocked: str) -> None:
+    leaf, context = Authority().issue("shop.test"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem_file(tmp_path, "leaf.pem", leaf.chain_pem, leaf.key_pem))
+    with serving(context, type("WithPage", (Pages,), {"page": page})) as port:
+        warning = warnings("https://shop.test/", port)
+    assert warning.partition(", which browsers block")[0] == (blocked and f"https://shop.test/ loads {blocked}")
 
 
 def test_a_closed_port_is_reported() -> None:

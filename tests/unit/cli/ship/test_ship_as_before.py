@@ -120,7 +120,7 @@ def test_a_declared_release_or_worker_is_no_sign_of_the_newer_rules(
     ship: Ship, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], services: list[str]
 ) -> None:
     monkeypatch.setattr("zlayer.cli.ship.apps.folder.AppFolder._find_year", lambda *_: 2023)
-    locked = files | {"package-lock.json": "{}"}
+    locked = files | {"package-lock.json": '{"packages": {"node_modules/nan": {}}}'}
     assert "node:18-" in written(ship(locked))
     assert "node:24-" in written(ship(locked, *services))
 

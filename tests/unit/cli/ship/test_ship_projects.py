@@ -312,7 +312,7 @@ def test_no_schema_is_pushed_to_an_existing_database(shop: Path) -> None:
 
 def test_an_old_lock_file_gets_the_node_js_of_its_year(shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlayer.cli.ship.apps.folder.AppFolder._find_year", lambda *_: 2023)
-    commit_all(write_app(shop, EXPRESS_API | {"package-lock.json": "{}"}))
+    commit_all(write_app(shop, EXPRESS_API | {"package-lock.json": '{"packages": {"node_modules/nan": {}}}'}))
     assert "Node.js 18 (package-lock.json is from 2023)" in everything(read(shop, {}))
 
 

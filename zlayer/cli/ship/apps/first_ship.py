@@ -14,6 +14,8 @@ from zlayer import __version__
 from zlayer.cli.public_address import host_from_here, public_addresses
 from zlayer.cli.ship.address_site import add_address_site
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder
+from zlayer.cli.ship.apps.former_files import warn_of_stale_cache
+from zlayer.cli.ship.apps.kept_guesses import describe_kept, keeps_guesses, record_guesses
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import Dialog
@@ -51,18 +53,23 @@ def read_new_app(reading: Reading, marker: str) -> Source:
         raise InvalidError(f"git ignores {marker}, so the image would lack it", fix=f"git init {folder.path}")
     name = deployment_name(folder.path.name)
     deployed = Deployed() if client is None else read_deployed(client, name, "", "")
+    folder.project.keeps_guesses = keeps_guesses(deployed)
     layout = _choose_layout(folder.project, marker, deployed, reading.dialog, is_single=is_single)
     plan = plan_apps(layout, partial(read_values, folder, name, deployed, reading.dialog))
     plan = _complete_plan(plan, reading, guards_files=client is None or may_guard_files(deployed))
     endpoints, remarks = describe_endpoints(reading, plan, name)
     path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
     written, remarks = {path: text}, (*describe_plan(plan), *remarks)
+    values = partial(read_values, folder, name, deployed, reading.dialog)
+    remarks += tuple(describe_kept(folder.project, marker, plan, values, is_single=is_single))
     for planned in plan.apps:
         written |= make_missing_files(folder, planned.project, planned.app, name)
         if folder.path / planned.project.folder / DOCKERFILE not in written:
             remarks += (f"kept      {Path(planned.project.folder, DOCKERFILE)}: delete it to have it written again",)
+            remarks += tuple(f"warning: {text}" for text in warn_of_stale_cache(planned.project.read(DOCKERFILE)))
     made_from = reading.file if is_single else reading.file / (marker or plan.apps[0].project.folder.partition("/")[0])
     source = Source(path, text, made_from, remarks, deployed=deployed, files=written, is_guessed=True)
+    source = replace(source, guesses=record_guesses(folder.project))
     return add_secrets(
         replace(source, may_be_worker=len(plan.apps) == 1 and plan.apps[0].app.may_be_worker), plan.secrets
     )
@@ -97,6 +104,8 @@ def _choose_layout(project: Project, marker: str, deployed: Deployed, dialog: Di
             return read_single(project, marker)
         return find_layout(project, marker, partial(_choose_folder, dialog))
 
+    if not project.keeps_guesses:  # a static site has no `disposable`
+        return find()
     if not (marker and deployed.is_running) or any("disposable" in one for one in deployed.services.values()):
         return find()
     with suppress(InvalidError):  # an earlier release may have accepted the project

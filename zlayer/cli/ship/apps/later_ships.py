@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from zlayer.cli.ship.apps.first_ship import add_secrets, make_missing_files
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder, escape
+from zlayer.cli.ship.apps.former_files import warn_of_stale_cache, warn_of_unused_migrations
+from zlayer.cli.ship.apps.kept_guesses import GUESSES, keeps_guesses
 from zlayer.cli.ship.apps.new_needs import NewNeeds
 from zlayer.cli.ship.deployed import read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
@@ -30,6 +32,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.spec.flow import to_flow_style
 
 _PLAIN_VARIABLE = re.compile(r"\w+=([\w.-]+|http://[\w.:/-]+)")
+_OF_EARLIER_RELEASE = re.compile(rf"{FIRST_WORDS}0\.[56]\.")
 _CHANGES = {
     "lock": f"the project has other lock files than {DOCKERFILE} expects. Try: delete {DOCKERFILE}",
     "versions": f"the project names other versions than {DOCKERFILE} was written for. Try: delete {DOCKERFILE}",
@@ -53,14 +56,19 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     if spec is None or not builds:
         return None
     root, remarks, files = AppFolder(source.folder), list[str](), dict[Path, str]()
+    guesses = GUESSES
     for build in builds:
-        written = _rewrite_missing(root, build, spec, reading.environment, markers)
+        written = _rewrite_missing(root, build, spec, reading, markers)
         paths = (root.path / build.folder / name for name in (DOCKERFILE, IGNORE_FILE))
         text, ignored = (written.get(path) or root.project.read(str(path.relative_to(root.path))) for path in paths)
         remarks += [f"writing   {path.relative_to(root.path)} again" for path in written]
-        warnings = [*_check_files(root.open(build.context), text, ignored), *_check_arguments(source, build, text)]
+        context = root.open(build.context)
+        warnings = [*_check_files(context, text, ignored), *_check_arguments(source, build, text)]
+        warnings += [*warn_of_stale_cache(text), *warn_of_unused_migrations(context.project, source.text)]
         remarks += [f"warning: {f'in {build.folder}/: ' if build.folder else ''}{warning}" for warning in warnings]
         files |= written
+        if _OF_EARLIER_RELEASE.search(text):
+            guesses = 0
     servers = (build for build in builds if any(spec.services[name].static is None for name in build.args))
     main = next((build for build in builds if API in build.args), None) or next(servers, builds[0])
     try:
@@ -73,6 +81,8 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
         return replace(source, remarks=(*remarks, *needs.describe(markers, None)), files=files, is_guessed=True)
     deployed = read_deployed(reading.client, spec.base or spec.name, reading.environment, reading.branch)
     source = replace(source, remarks=(*remarks, *needs.describe(markers, deployed)), files=files, is_guessed=True)
+    if not keeps_guesses(deployed):  # such as after a failed first build, whose files have stayed
+        source = replace(source, guesses=guesses)
     variables = _list_variables(spec, main) if deployed.keeps_origins else {}
     lacking = {
         name: one[3:] for name, one in variables.items() if one[:3] == "$S:" and one[3:] not in deployed.view.secrets
@@ -113,25 +123,29 @@ def _list_variables(spec: Deployment, build: _Build) -> dict[str, str]:
 
 
 def _rewrite_missing(
-    root: AppFolder, build: _Build, spec: Deployment, environment: str, markers: Sequence[str]
+    root: AppFolder, build: _Build, spec: Deployment, reading: Reading, markers: Sequence[str]
 ) -> dict[Path, str]:
     needed = [DOCKERFILE, IGNORE_FILE]
     if "=zlayer_settings" in root.project.read_start(posixpath.join(build.folder, DOCKERFILE)):
         needed.append(SETTINGS_FILE)
     if all((root.path / build.folder / name).exists() for name in needed):
         return {}
+    if reading.client is not None:  # all environments share the file, so production decides
+        root.project.keeps_guesses = keeps_guesses(read_deployed(reading.client, spec.base or spec.name, "", ""))
     if build.folder:
         project = root.project.within(build.folder, is_member=build.folder != build.context)
     else:
         project = root.project.without([other.folder for other in _list_builds(spec) if other.context])
     # The Dockerfile has the command of `web`, which must not become a worker's
-    project.is_established = all(spec.services[name].disposable is None for name in build.args) and not build.folder
+    is_unguarded = all(spec.services[name].disposable is None for name in build.args)
+    project.is_established = is_unguarded and not build.folder and (project.keeps_guesses or reading.client is None)
+    project.keeps_guesses |= project.is_established
     if not (marker := next(iter(project.select(*markers, PAGES)), "")):
         return {}
     args = {name: value for own in build.args.values() for name, value in own.items()}
     variables, local = _list_variables(spec, build), {}
     with suppress(SpecError, InvalidError):
-        local = root.read_variables(environment, build.folder)[0]
+        local = root.read_variables(reading.environment, build.folder)[0]
     stored = [name_secret(spec.name, name) for name, value in variables.items() if "S:" in value]
     app = detect_app(project, marker, Values(spec.name, local, stored, lambda _: False, lambda _: False))
     plain = {

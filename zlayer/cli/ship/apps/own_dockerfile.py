@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.apps.first_ship import add_secrets, describe_endpoints, read_values
 from zlayer.cli.ship.apps.folder import AppFolder
+from zlayer.cli.ship.apps.kept_guesses import keeps_guesses, record_guesses
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.kinds.kind import Reading
@@ -13,7 +14,7 @@ from zlayer.convert import deployment_name
 from zlayer.convert.apps.deployment_text import write_deployment
 from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
 from zlayer.convert.apps.layout import Layout, Part
-from zlayer.convert.apps.own_image import list_keys, read_own_image
+from zlayer.convert.apps.own_image import list_keys, read_own_image, with_signing_key
 from zlayer.convert.apps.plan import Plan, plan_apps
 from zlayer.convert.apps.report import describe_plan
 from zlayer.convert.apps.storage import ENGINES
@@ -28,16 +29,20 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     unused. Raises ZlayerError."""
     file, client, dialog = reading.file, reading.client, reading.dialog
     stages = read_stages(decode_text(file.read_bytes(), errors="replace"))
+    path = file.absolute().parent.resolve()
+    name = deployment_name(path.name)
+    deployed = Deployed() if client is None else read_deployed(client, name, "", "")
     try:
-        folder = AppFolder(file.absolute().parent.resolve())
+        folder = AppFolder(path)
+        folder.project.keeps_guesses = keeps_guesses(deployed)
         runtime = read_own_image(folder.project, file.name, stages, port)
-        name, layout = deployment_name(folder.path.name), Layout(Part(folder.project, "", runtime))
+        runtime = with_signing_key(folder.project, runtime, name, deployed.view.secrets)
+        layout = Layout(Part(folder.project, "", runtime))
         unasked = plan_apps(layout, lambda _: Values(name, {}, (), lambda _: False, lambda _: False))
     except (InvalidError, SpecError) as exc:  # the Dockerfile alone is enough for one service
         return (f"warning: only {file.name} is used: {exc.what}",)
     if not (declared := ", ".join(_list_declared(unasked, file.name))):
         return ()
-    deployed = Deployed() if client is None else read_deployed(client, name, "", "")
     if not dialog.can_ask:
         return (f"warning: not deployed: {declared}. Try: add them to {FILE}, or remove it and ship at a terminal",)
     if not dialog.is_plan and not dialog.agrees(f"The project also declares {declared}. Add them?"):
@@ -51,7 +56,9 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     endpoints, remarks = describe_endpoints(reading, plan, name)
     path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
     remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
-    source = Source(path, text, file, remarks, deployed=deployed, files={path: text})
+    source = Source(
+        path, text, file, remarks, deployed=deployed, files={path: text}, guesses=record_guesses(folder.project)
+    )
     return add_secrets(source, {**plan.secrets, **keys})
 
 
@@ -73,3 +80,4 @@ def _warn_of_credentials(folder: AppFolder, runtime: Runtime, plan: Plan, name: 
     has_credentials = "railties" in runtime.packages and folder.project.match(r"^config/credentials.*\.yml\.enc$")
     if has_credentials and "RAILS_MASTER_KEY" not in plan.apps[0].app.variables.env:
         yield f"warning: the app cannot read its encrypted credentials. Try: zlayer env set {name} RAILS_MASTER_KEY"
+        yield f"          If you load the data of an earlier server, also remove SECRET_KEY_BASE from {FILE}"

@@ -37,9 +37,9 @@ def read(project: Project, declared: Declared) -> Runtime:
     }
     manager, bot = choose_manager(top, top_package), find_bot(project, packages)
     package = with_locked_prisma(top, package, manager.lock)
-    major, origin = find_major(top, top_package, declared.env, manager.lock)
-    recipe = write_recipe(project, package, manager, major)
+    major, origin = find_major(top, top_package, declared, manager.lock)
     start = find_start(project, declared, package, framework, manager.run, bot)
+    recipe = write_recipe(project, package, manager, major, start.processes)
     listens = bool(project.locate(LISTENS))
     processes = run_as_bot(start.processes, has_port=listens or bool(framework.server)) if bot else start.processes
     renders_pages = (framework.renders_pages and bool(framework.server)) or not _ON_VITE.isdisjoint(package.versions)
@@ -100,6 +100,5 @@ def _complete_server(project: Project, package: Package, runtime: Runtime) -> Ru
         warnings.append(
             "Playwright gets no browser. Try: install Debian's chromium in zlayer.Dockerfile, and name its path"
         )
-    return replace(
-        runtime, recipe=recipe, env=env, processes=tables.processes, push=tables.push, warnings=tuple(warnings)
-    )
+    runtime = replace(runtime, processes=tables.processes, push=tables.push, schema=tables.schema)
+    return replace(runtime, recipe=recipe, env=env, warnings=tuple(warnings))

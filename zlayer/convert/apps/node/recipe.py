@@ -4,7 +4,8 @@ import posixpath
 import re
 from collections.abc import Iterator
 
-from zlayer.convert.apps.findings import COPY, Recipe
+from zlayer.convert.apps.findings import COPY, Processes, Recipe
+from zlayer.convert.apps.node.folders import list_folder_installs
 from zlayer.convert.apps.node.package_json import FILE, Package, is_workspace, list_local_packages
 from zlayer.convert.apps.node.tables import list_generators
 from zlayer.convert.apps.node.tools import Manager, name_images
@@ -29,10 +30,14 @@ _INSTALLS = re.compile(r"\bnpm (.* )?(ci|i|install)\b|\byarn (install|&&)")
 _MIGRATES = re.compile(r"prisma (migrate|db push)|drizzle-kit (migrate|push)|db:migrate|migrate:latest|migration:run")
 _SERVER_BUILD = re.compile(r"build[:-](server|backend)|(server|backend)[:-]build")
 _COMPILES_SERVER = re.compile(rf"\b(esbuild|tsup|{_SERVER_BUILD.pattern})\b")
+_COMPILES = re.compile(r"\b(rebuild|build-from-source|node-gyp|node-pre-gyp|cmake-js)\b")
+_COMPILERS = frozenset({"g++", "make", "python3"})
+# Next.js' other caches can change a page: `fetch-cache` has old answers, and webpack's knows a package by its version
+_NEXT_CACHE = ".next/cache/turbopack"
 _WITH_WEBPACK = ("react-scripts", "webpack", "@vue/cli-service")  # before 5, each hashes by MD4, which OpenSSL 3 lacks
 
 
-def write_recipe(project: Project, package: Package, manager: Manager, major: int) -> Recipe:
+def write_recipe(project: Project, package: Package, manager: Manager, major: int, processes: Processes) -> Recipe:
     """Return how the image is built. Raises InvalidError."""
     top = project.root if project.is_member else project  # the folder in which the packages are installed
     installed = top.decode(FILE, Package)
@@ -48,6 +53,7 @@ def write_recipe(project: Project, package: Package, manager: Manager, major: in
     tool = "@yarnpkg/cli-dist" if _is_new_yarn(manager) else manager.name
     base, full_base = name_images(major)
     build = _write_build(project, package, manager, major, later_hooks)
+    build = (*list_folder_installs(project, package, build, processes), *build)
     if installed.dev_engines or package.dev_engines:  # npm refuses to run where that field names another manager
         drops = (
             f"(cd {folder} && npm pkg delete --force devEngines)" for folder in dict.fromkeys(("/app", project.home))
@@ -56,6 +62,7 @@ def write_recipe(project: Project, package: Package, manager: Manager, major: in
     return Recipe(
         base=base,
         full_base=full_base,
+        libraries=_COMPILERS if _may_compile(top, installed, later_hooks) else frozenset(),
         setup=() if tool == "npm" else (f"RUN npm install --global --force {tool}@{manager.version} && rm -rf ~/.npm",),
         env=(
             "# bash passes the stop signal on to the server, which sh does not",
@@ -69,7 +76,8 @@ def write_recipe(project: Project, package: Package, manager: Manager, major: in
         installed="/app",
         after_install=("ENV NODE_ENV=production",),
         build=build,
-        build_cache=f"{project.home}/.next/cache" if "next" in package.versions and package.build_script else "",
+        build_cache=f"{project.home}/{_NEXT_CACHE}" if "next" in package.versions and package.build_script else "",
+        user_home="/home/node",
         secrets=secrets,
     )
 
@@ -94,6 +102,18 @@ def _needs_source(package: Package, major: int) -> bool:
     )
     cannot_delay_hooks = bool(package.install_hooks) and major < 16  # its npm has no `pkg`
     return has_local_packages or has_own_steps or cannot_delay_hooks
+
+
+def _may_compile(project: Project, package: Package, hooks: list[str]) -> bool:
+    """Return whether a hook needs compilers in the app's image, where it runs after the source is copied."""
+    lines = package.expand("\n".join(f"npm run {name}" for name in hooks))
+    scripts = project.select(
+        *(word.removeprefix("./") for word in lines.split() if re.search(r"\.(sh|[cm]?js)$", word))
+    )
+    if _COMPILES.search("\n".join([lines, *map(project.read_start, scripts)])):
+        return True
+    has_sqlite = not package.versions.keys().isdisjoint(("sqlite3", "better-sqlite3"))
+    return bool(hooks) and has_sqlite and project.is_established  # 0.5.0 gave these packages compilers
 
 
 def _write_command(project: Project, package: Package, manager: Manager, later_hooks: list[str]) -> str:
@@ -139,7 +159,7 @@ def _write_build(project: Project, package: Package, manager: Manager, major: in
         steps.append(" ".join(words))
         if step := _find_server_build(project, package, manager.run):
             steps.append(step)
-        steps.append("rm -rf node_modules/.cache")
+        steps.append("rm -rf node_modules/.cache" + (" .next/cache/webpack" if "next" in versions else ""))
     lines = package.expand("\n".join(step for step in steps if not step.startswith("(cd ")))
     if migration := _MIGRATES.search(lines):
         raise InvalidError(

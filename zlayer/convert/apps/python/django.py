@@ -20,6 +20,7 @@ _READS_URL = r"DATABASE_URL|dj_database_url|env\.(dj_)?db|django_(on_)?heroku"
 _READS_KEY = r"""^ *SECRET_KEY *= *[\w.]+[(\[]\s*["']([A-Z][A-Z_]+)["']"""
 _NAMES_SETTINGS = re.compile("--settings|SETTINGS_MODULE")
 _PREPARES = re.compile(r"[^;]*manage\.py (migrate|collectstatic)[^;]*")
+_IGNORES_MIGRATIONS = re.compile(r"(?m)^(?![#!]|.*(pycache|\.pyc))(.*[/*])?migrations\b")
 _BACKENDS = (("postgres", "postg", "postgresql"), ("mysql", "mysql", "mysql"))  # engine, a part of each name, backend
 
 
@@ -100,11 +101,20 @@ def _with_server(project: Project, packages: Set[str], processes: Processes, roo
 
 def _with_migration(project: Project, processes: Processes, manage: str) -> Processes:
     if project.locate(r"\(models\.Model\)") and not project.match(r"migrations/\d"):
-        raise InvalidError("the models have no migrations in git", fix=f"python {manage} makemigrations APP")
+        fix = f"python {manage} makemigrations APP"
+        if file := _find_ignored_migrations(project):
+            fix = f"remove the line for `migrations` from {file}; then type: {fix}, and commit them"
+        raise InvalidError("the models have no migrations in git", fix=fix)
     migrate, release = f"python {manage} migrate --noinput", processes.get(RELEASE)
     if release is not None and "migrate" not in project.with_scripts(release.command):
         return {**processes, RELEASE: release._replace(command=f"{migrate} && {release.command}")}
     return with_process(processes, RELEASE, migrate, "Django")
+
+
+def _find_ignored_migrations(project: Project) -> str:
+    """Return the .gitignore that keeps migrations out of git, or nothing."""
+    files = project.root.match(r"(^|/)\.gitignore$")
+    return next((file for file in files if _IGNORES_MIGRATIONS.search(project.root.read(file))), "")
 
 
 def _find_settings(project: Project, declared: str, processes: Processes, root: str) -> str:

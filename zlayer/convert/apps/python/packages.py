@@ -2,11 +2,12 @@
 
 import posixpath
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
 
+from zlayer.convert.apps.findings import Declared
 from zlayer.convert.apps.project import Project, check_plain, find
 from zlayer.convert.apps.versions import choose_version
 
@@ -111,10 +112,10 @@ def name_images(version: str) -> tuple[str, str]:
     return f"python:{version}-slim-{release}", f"python:{version}-{release}"
 
 
-def find_version(project: Project, requirements: Requirements, env: Mapping[str, str]) -> tuple[str, str]:
+def find_version(project: Project, requirements: Requirements, declared: Declared) -> tuple[str, str]:
     """Return the version of Python, and its origin. Raises InvalidError."""
     files = (".python-version", "runtime.txt", "Pipfile", ".venv/pyvenv.cfg", "venv/pyvenv.cfg")
-    wishes = {"PYTHON_VERSION": env.get("PYTHON_VERSION", "")} | {name: project.read(name) for name in files}
+    wishes = {"PYTHON_VERSION": declared.env.get("PYTHON_VERSION", "")} | {name: project.read(name) for name in files}
     for origin, text in wishes.items():
         if version := find(r'(?i)^[ \t]*(?:c?python-|(?:python_)?version\w* = "?)?(3\.\d\d?)', text):
             return (version, origin) if int(version[2:]) >= 8 else ("3.8", f"the oldest for uv; {origin} has {version}")
@@ -124,6 +125,8 @@ def find_version(project: Project, requirements: Requirements, env: Mapping[str,
     wish = meta.project.requires_python or (str(poetry.get("python", "")) if isinstance(poetry, dict) else "")
     tags = [*(tag for tag, first in _YEARS.items() if not year or first <= year), *reversed(_YEARS), "3.14"]
     origin = f"{lock} is from {year}" if year else "pyproject.toml" if wish else "the default"
+    if (of_replit := declared.versions.get("python")) and choose_version(wish, [of_replit, *tags], lock) == of_replit:
+        return of_replit, ".replit"
     pins = [*requirements.lines, *_read_locked(project, lock)]
     usual = choose_version(wish, tags, "pyproject.toml")
     if project.is_established or not (old := _find_without_wheel(pins, usual)):

@@ -61,7 +61,7 @@ def read(project: Project, declared: Declared) -> Runtime:
         )
     if file := project.locate(_DEBUGGER):
         raise InvalidError(f"{file} would show a debugger to visitors", fix="turn it on only by a variable")
-    version, origin = find_version(project, requirements, declared.env)
+    version, origin = find_version(project, requirements, declared)
     web, env = project.with_scripts(command_of(server.processes, WEB)), declared.env if django is None else django.env
     return Runtime(
         title=f"{server.title or 'an app'} on Python {version} ({origin})",
@@ -157,6 +157,7 @@ def _write_recipe(
             f"ENV {variables}",
         ),
         build=build,
+        user_home="/home/app",
     )
 
 
