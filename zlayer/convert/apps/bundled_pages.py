@@ -8,10 +8,11 @@ from zlayer.convert.apps.languages import BY_MARKER, find_app_folders, why_not_d
 from zlayer.convert.apps.node.frameworks import find_framework
 from zlayer.convert.apps.node.package_json import FILE, Package
 from zlayer.convert.apps.project import Project
+from zlayer.errors import InvalidError
 
 
 def list_bundled_pages(app: Project, runtime: Runtime) -> Iterator[Project]:
-    """Yield the code of each front end: the app itself, or a folder of it. Raises InvalidError."""
+    """Yield the code of each front end: the app itself, or a folder of it."""
     if runtime.site is not None or not runtime.is_bundled or WEB not in runtime.processes:
         return
     candidates = (folder for folder, marker in find_app_folders(app.names).items() if marker == FILE)
@@ -31,4 +32,7 @@ def list_bundled_pages(app: Project, runtime: Runtime) -> Iterator[Project]:
 
 
 def _has_pages(app: Project, file: str) -> bool:
-    return find_framework(app.decode(file, Package).versions).renders_pages
+    try:
+        return find_framework(app.decode(file, Package).versions).renders_pages
+    except InvalidError:  # the build may not need that folder
+        return False

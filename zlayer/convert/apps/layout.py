@@ -8,7 +8,7 @@ from typing import NamedTuple
 from zlayer.convert.apps.api_calls import find_api_calls
 from zlayer.convert.apps.detect import read_runtime
 from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
-from zlayer.convert.apps.folder_commands import SERVES_FILES, find_started_folder
+from zlayer.convert.apps.folder_commands import SERVES_FILES, find_started_folder, list_steps
 from zlayer.convert.apps.languages import BY_MARKER, PAGES, find_app_folders, why_not_deployed
 from zlayer.convert.apps.node.package_json import is_workspace
 from zlayer.convert.apps.project import Project, check_plain
@@ -62,7 +62,7 @@ def find_layout(root: Project, marker: str, choose: Choose) -> Layout:
     markers = {folder: one for folder, one in markers.items() if folder not in left_out}
     own = _read_root(root, marker, markers)
     started = find_started_folder(root) if markers else ""
-    if own is not None and started not in markers and _contains_all(root, own, markers):
+    if own is not None and (_is_same_app(own, started) if started in markers else _contains_all(root, own, markers)):
         return read_single(root, marker)._replace(left_out=left_out)
     if own is not None:
         markers = {folder: one for folder, one in markers.items() if folder == started or not _belongs_to(own, folder)}
@@ -156,6 +156,11 @@ def _contains_all(root: Project, own: Part, markers: Mapping[str, str]) -> bool:
     return is_started_from_root or is_wrapper or all(_belongs_to(own, folder) for folder in markers)
 
 
+def _is_same_app(own: Part, started: str) -> bool:
+    """Return whether the root's app is only another way to run the server in a folder, and no front end for it."""
+    return not own.runtime.is_front_end or any(step.folder for step in list_steps(own.runtime.commands, {started}))
+
+
 def _belongs_to(own: Part, folder: str) -> bool:
     """Return whether the root's app builds, imports or serves a folder."""
     name = re.escape(folder)
@@ -207,7 +212,8 @@ def _assign_roles(
     if own is not None:
         reasons |= {folder: why for folder, why in _list_unrelated(own, fronts, servers) if folder != started}
         fronts, servers = ([part for part in kind if part.folder not in reasons] for kind in (fronts, servers))
-    front, api = _choose("front end", fronts, choose), _choose("public server", servers, choose)
+    front = _choose("front end", fronts, choose)
+    api = _choose("public server", [part for part in servers if started and part.folder == started] or servers, choose)
     reasons |= {part.folder or ".": "a second front end" for part in fronts if part is not front}
     others = [*(part for part in servers if part is not api), *workers]
     return Layout(front, api, others, reasons) if front is not None else Layout(api, None, others, reasons)

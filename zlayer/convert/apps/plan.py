@@ -2,6 +2,7 @@
 
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from zlayer.convert.apps.storage import ENGINES, Database
 from zlayer.convert.apps.values import Values
 from zlayer.convert.apps.variables import name_secret
 from zlayer.convert.service_draft import service_name
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, SpecError
 
 API = "api"
 
@@ -92,7 +93,9 @@ def _connect_bundled(
     """Return the variables of an app whose image has its front ends, too."""
     fixed: dict[str, str] = {}
     for pages in bundled:
-        local = {**values.inherited, **values.local, **read_values(pages.folder).local}
+        local = {**values.inherited, **values.local}
+        with suppress(InvalidError, SpecError):  # the app gets no value of that folder's .env
+            local |= read_values(pages.folder).local
         examples = {**read_examples(server.project), **read_examples(pages), **local}
         fixed |= connect_in_image(pages, server.project, server.runtime, examples, {**local, **server.runtime.env})
     # A value that the owner has stored wins

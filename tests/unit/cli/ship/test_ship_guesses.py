@@ -224,6 +224,20 @@ def test_pages_in_the_image_of_their_server_keep_another_api_and_get_warnings(sh
     assert "client/src/a.js may call localhost" in said(source)
 
 
+def test_a_server_that_the_root_runs_too_stays_one_app_and_gets_its_packages(ship: Ship) -> None:
+    root = {
+        "package.json": package("koa", scripts={"start": "node server/server.js"}),
+        "Procfile": "web: node server/a.js",
+    }
+    source = ship(SERVER | root)
+    assert [*source.parse().services] == ["web"]
+    assert "(cd server && npm install " in written(source)
+
+
+def test_an_unreadable_file_in_a_folder_of_the_one_image_stops_no_ship(ship: Ship) -> None:
+    assert "VITE_API_URL: /api" in ship(ONE_IMAGE | {"client/.env": "A='\0", "starter/package.json": "{"}).text
+
+
 def test_ignored_migrations_are_named(ship: Ship) -> None:
     files = DJANGO | {"gallery/models.py": "class A(models.Model): pass", ".gitignore": "migrations/__pycache__\n"}
     for ignored, is_named in (({}, False), ({".gitignore": "*.pyc\r\n**/migrations/\r\n"}, True)):

@@ -3,13 +3,12 @@
 from collections.abc import Callable, Iterator, Sequence
 
 from zlayer.cli.ship.deployed import Deployed
-from zlayer.cli.ship.deployment_file import FILE
 from zlayer.convert.apps.findings import RELEASE
 from zlayer.convert.apps.layout import find_layout, read_single
 from zlayer.convert.apps.plan import Plan, plan_apps
 from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.values import Values
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, SpecError
 from zlayer.model.editions import INTRODUCED_IN
 
 GUESSES = INTRODUCED_IN["Origins.guesses"]
@@ -47,13 +46,13 @@ def describe_kept(
     try:
         layout = read_single(new, marker) if is_single else find_layout(new, marker, choose_as_planned)
         of_new = _list_choices(plan_apps(layout, read_unasked))
-    except InvalidError:  # a first ship would stop, but this deployment exists
+    except (InvalidError, SpecError):  # a first ship would stop, but this deployment exists
         return
     differing = {what: kept for what, kept in _list_choices(plan).items() if of_new.get(what, kept) != kept}
     for what, kept in differing.items():
         yield f"kept      {what}: {kept or 'none'}. A new deployment would get: {of_new[what] or 'none'}"
     if differing:
-        yield f"          These are an earlier release's choices. To change one, edit and commit {FILE} and the others"
+        yield "          These are the choices of an earlier release. To change one, edit and commit the written files"
 
 
 def _list_choices(plan: Plan) -> dict[str, str]:
