@@ -142,6 +142,7 @@ def test_a_browser_runs_the_scripts_of_laravel_or_the_first_ship_warns(server: A
     folder = write_laravel(tmp_path / "crm")
     output = server.type_at_terminal(folder, "ship", "--host", "crm.example.com", answers="y\ny\n")
     assert "trustProxies" in output
+    assert "ran" in server.curl("https://crm.example.com/script")
     assert "<title>ran</title>" in server.render("https://crm.example.com/page")
     server.type(folder, "down", "crm", "--yes")
 
@@ -149,6 +150,6 @@ def test_a_browser_runs_the_scripts_of_laravel_or_the_first_ship_warns(server: A
     edit(folder / "config/app.php", 'env("ASSET_URL")', "null")
     edit(folder / "app/Shop.php", '"/page"', '"/"')
     output = server.type_at_terminal(folder, "ship", "--host", "blank.example.com", answers="y\ny\n")
-    assert "loads http://blank.example.com/app.js, which browsers block" in output
+    assert "loads http://blank.example.com/script, which browsers block" in output
     assert "<title>ran</title>" not in server.render("https://blank.example.com")
     server.type(folder, "down", "blank", "--yes")

@@ -116,8 +116,8 @@ class Console extends \\Illuminate\\Foundation\\Console\\Kernel {
 class Routes extends \\Illuminate\\Support\\ServiceProvider {
     public function boot() {
         Route::get("/", fn () => Crypt::decrypt(Crypt::encrypt(config("app.key"))));
-        Route::get("/app.js", fn () => response("document.title = 'ran'")->header("Content-Type", "text/javascript"));
-        Route::get("/page", fn () => '<script src="'.asset("app.js").'"></script>');
+        Route::get("/script", fn () => "document.title = 'ran'");
+        Route::get("/page", fn () => '<script src="'.asset("script").'"></script>');
         Route::post("/orders/{name}", function ($name) { dispatch(new Bill($name)); });
         Route::get("/bills", fn () => DB::table("bills")->orderBy("name")->pluck("name")->join(","));
         Route::get("/receipts", fn () => implode(",", array_map("basename", glob(storage_path("app/*")))));

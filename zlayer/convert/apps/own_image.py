@@ -155,7 +155,7 @@ def _read_rails(project: Project, declared: Declared) -> _Needs | None:
         engine, url = _RAILS_DRIVERS[driver]
         storage, env["DATABASE_URL"] = storage.with_database(engine, driver), url
         env |= {f"{name.upper()}_DATABASE_URL": f"{url}_{name}" for name in further}
-        if further and (mysql := storage.find_database("mysql")) is not None:
+        if further and not project.keeps_guesses and (mysql := storage.find_database("mysql")) is not None:
             storage = replace(storage, databases={**storage.databases, "db": mysql._replace(has_siblings=True)})
     elif "sqlite3" in gems:
         storage = replace(storage, has_sqlite=True)

@@ -294,6 +294,7 @@ def test_each_sqlite_database_of_rails_without_a_path_gets_one_in_the_volume(shi
 def test_rails_may_create_its_further_databases_in_mysql(ship: Ship) -> None:
     [file] = ship(with_databases("trilogy", "a: 1")).parse().services["db"].files
     assert file.content == r"GRANT ALL ON `shop\_%`.* TO 'shop'@'%';"
+    assert not ship(with_databases("trilogy", "a: 1"), OF_0_6).parse().services["db"].files  # it would only restart
 
 
 @pytest.mark.parametrize(
