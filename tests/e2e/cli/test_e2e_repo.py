@@ -290,6 +290,8 @@ def test_a_repository_that_cannot_be_read_is_a_warning_whose_advice_works(node: 
     node.wait(lambda: not list_warnings(node), "the warning to end")
 
     site.push({"index.html": "two"}, branch="next")
+    type_at_terminal(node, "repo", "add", site.url, "--branch", "next", answers=[("push to next?", "n")], code=1)
+    assert [read_repo(node, "docs")[field] for field in ("branch", "state")] == ["main", "up-to-date"]
     host.delete_branch("docs", "main")
     assert "--branch BRANCH" in wait_for_warning("has no branch main")["command"]
     node.zlayer("repo", "add", site.url, "--branch", "next")

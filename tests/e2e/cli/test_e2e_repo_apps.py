@@ -126,6 +126,8 @@ def test_a_dockerfile_with_a_submodule_and_lfs_follows_two_branches_by_a_token(s
     wait_for_run(node, "notes-staging", project.push({"version": "later"}, branch="develop"), 300)
     assert [server.curl(one) for one in (url, "https://staging.example.com")] == ["one milk", "later"]
 
+    server.type(project.folder, "repo", "add", project.url, "--token", piped="mistyped", code=1)
+    server.type(project.folder, "repo", "deploy", "notes")
     host.revoke_token("first")
     node.wait(lambda: "refuses the token" in read_repo(node, "notes")["message"], "the warning")
     server.type(project.folder, "repo", "add", project.url, "--token", piped=host.create_token("second"))

@@ -94,7 +94,10 @@ def add(
         options=ShipOptions(yes=yes, allows_machine=allow_machine, can_answer=_has_terminal()),
         env_file=_read_env_file(env_file),
     )
-    return _follow(client.send("POST", PATH, request, RepoView))
+    view = client.send("POST", PATH, request, RepoView)
+    if (code := _follow(view)) != 0 and client.get(repo_path(view.id), RepoView).state == "new":
+        click.echo("pushes are not deployed until this command has succeeded", err=True)
+    return code
 
 
 @repo.command("ls")

@@ -6,6 +6,7 @@ from typing import Literal
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+from msgspec.structs import replace
 
 from zlayer.base.process import network_environment
 from zlayer.model.repos.git_core import GitAccess
@@ -14,7 +15,7 @@ from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealed, Sealer
 from zlayer.store import Tables
 
-Field = Literal["key", "token", "env_file"]
+Field = Literal["key", "token", "new_token", "env_file"]
 # Of Debian and Ubuntu, and of Fedora and its relatives
 _BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
 
@@ -41,10 +42,18 @@ class RepoSecrets:
             url=repo.url,
             known_hosts=repo.known_hosts,
             key=self.open(repo, "key"),
-            token=self.open(repo, "token"),
+            token=self.open(repo, "new_token") or self.open(repo, "token"),
             authorities=_read_authorities() if repo.url.startswith("https:") else "",
             proxies={name: value for name, value in network_environment().items() if name.upper().endswith("_PROXY")},
         )
+
+    def with_new_token(self, repo: RepoRecord) -> RepoRecord:
+        """Return the record with the token that its run has got. An ssh address needs none."""
+        if not repo.url.startswith("https:"):
+            return replace(repo, token=None, new_token=None)
+        if repo.new_token is None:
+            return repo
+        return replace(repo, token=self.seal(repo.id, "token", self.open(repo, "new_token")), new_token=None)
 
     def _place(self, repo: str, field: Field) -> str:
         return place_of(self._tables.repos.store_key(repo), field)

@@ -74,8 +74,8 @@ def next_number(repo: RepoRecord) -> int:
 def end_run(repo: RepoRecord, run: Run, end: End, deployed: Deployed | None, now: float) -> RepoRecord:
     """Return the record after its `run` has ended."""
     ended = replace(run, state=end.state, ended_at=now, exit_code=end.exit_code, trouble=end.trouble)
-    repo = replace(repo, run=replace(ended, question=None, answer=None, waits=""), env_file=None)
-    if end.state == "declined" or (repo.url and not run.commit):
+    repo = replace(repo, run=replace(ended, question=None, answer=None, waits=""), env_file=None, new_token=None)
+    if end.state == "declined" or run.switch is not None or (repo.url and not run.commit):
         return repo
     attempt = Attempt(commit=run.commit, state=end.state, at=now, trouble=end.trouble)
     if run.caller is None:

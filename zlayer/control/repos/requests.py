@@ -16,7 +16,7 @@ from zlayer.control.repos.state_core import describe_repo, describe_run, find_re
 from zlayer.errors import ConflictError, ForbiddenError, NotFoundError, NotServedError
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.repos.api import AddRequest, AnswerRequest, PasteRequest, RepoView, RunOutput, RunRequest
-from zlayer.model.repos.records import REPOS_EDITION, Caller, RepoRecord, Run, RunLog
+from zlayer.model.repos.records import REPOS_EDITION, Caller, RepoRecord, Run, RunLog, Switch
 from zlayer.model.security.sealed import Sealer
 from zlayer.store import CLUSTER, Tables, WatchCache
 
@@ -83,20 +83,22 @@ class Repos:
                 repo = replace(repo, name=f"{repo.folder}-{request.environment}")
             repo = replace(
                 repo,
-                url=request.url,
-                branch=request.branch or repo.branch * repo.is_deployed,
                 environment=request.environment,
                 file=request.file,
                 hosts=request.hosts,
                 port=request.port,
-                server_host=request.server_host,
+                server_host=request.server_host or repo.server_host,
+                new_token=self.sealed.seal(repo.id, "new_token", request.token) if request.token else None,
             )
-            if request.token:
-                repo = replace(repo, token=self.sealed.seal(repo.id, "token", request.token))
+            switch = None
+            if not repo.is_deployed:
+                repo = replace(repo, url=request.url, branch=request.branch)
+            elif (request.url, request.branch or repo.branch) != (repo.url, repo.branch):
+                switch = Switch(request.url, request.branch or repo.branch)
             if address.scheme == "ssh":
-                repo = self._with_key(replace(repo, token=None))
+                repo = self._with_key(repo, request.url)
             run = RunRequest(options=request.options, env_file=request.env_file)
-            return self._with_run(repo, run, caller, checks_push=True)
+            return self._with_run(repo, run, caller, checks_push=True, switch=switch)
 
         return await self._store(decide)
 
@@ -161,11 +163,11 @@ class Repos:
             raise ConflictError(f"the cluster has {MAX_REPOS} repositories", fix="remove one: zlayer repo ls")
         return RepoRecord(id=secrets.token_hex(6), name=folder, folder=folder, added_at=self._clock.now())
 
-    def _with_key(self, repo: RepoRecord) -> RepoRecord:
+    def _with_key(self, repo: RepoRecord, url: str) -> RepoRecord:
         """Another branch of the repository shares its key, which is at the host already."""
         if repo.key is not None:
             return repo
-        sibling = next((one for one in self._read_all() if one.url == repo.url and one.key is not None), None)
+        sibling = next((one for one in self._read_all() if one.url == url and one.key is not None), None)
         if sibling is None:
             private, public = make_deploy_key()
         else:
@@ -174,7 +176,13 @@ class Repos:
         return replace(repo, key=self.sealed.seal(repo.id, "key", private), deploy_key=public)
 
     def _with_run(
-        self, repo: RepoRecord, request: RunRequest, caller: Caller, *, checks_push: bool = False
+        self,
+        repo: RepoRecord,
+        request: RunRequest,
+        caller: Caller,
+        *,
+        checks_push: bool = False,
+        switch: Switch | None = None,
     ) -> RepoRecord:
         self.check_served()
         if repo.is_running:
@@ -184,7 +192,8 @@ class Repos:
             at=self._clock.now(),
             caller=caller,
             options=request.options,
-            checks_push=checks_push,
+            checks_push=checks_push or bool(repo.url and not repo.is_deployed),
+            switch=switch,
         )
         env_file = None if request.env_file is None else self.sealed.seal(repo.id, "env_file", request.env_file)
         return replace(repo, run=run, env_file=env_file)

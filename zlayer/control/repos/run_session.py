@@ -66,6 +66,8 @@ class RunSession:
             raise UnauthorizedError("this is not the code of a run that waits for its job")
         self._token = secrets.token_hex(32)
         repo, run = self._repo, self._run
+        if run.switch is not None:
+            repo = replace(repo, url=run.switch.url, branch=run.switch.branch)
         return job.Order(
             token=self._token,
             name=repo.name,
@@ -117,12 +119,8 @@ class RunSession:
                 await self._note_commit(message)
             case job.Planned():
                 await self._bind_name(message)
-            case job.Keep(files=files, hidden_env=hidden_env):
-                if sum(len(text.encode()) for text in files.values()) > MAX_FILE_BYTES:
-                    raise TooLargeError(f"the written files have more than {MAX_FILE_BYTES >> 10} KiB")
-                # Given values count only once a revision may have them
-                hidden_env = hidden_env if self._has_submitted else self._repo.hidden_env
-                await self._change(lambda repo: replace(repo, files=files, hidden_env=hidden_env))
+            case job.Keep():
+                await self._keep(message)
             case job.BecomePush():
                 self._is_push, self._is_planned = True, False
             case job.End():
@@ -205,12 +203,30 @@ class RunSession:
 
         def note(repo: RepoRecord) -> RepoRecord:
             run = replace(repo.run or self._run, commit=fetched.commit, subject=fetched.subject)
-            return replace(repo, branch=fetched.branch, head=fetched.commit, poll_trouble=None, run=run)
+            if run.switch is not None:
+                return replace(repo, run=run)
+            repo = replace(repo, branch=fetched.branch, head=fetched.commit, poll_trouble=None, run=run)
+            return self._sealed.with_new_token(repo)
 
         await self._change(note)
         if self._is_push and is_tried:  # a force push has brought it back since the poll
             self._is_held = True
             raise ConflictError("this commit was tried already")
+
+    async def _keep(self, keep: job.Keep) -> None:
+        """A run that has submitted nothing changes nothing, except that it leaves the files of a first ship to edit."""
+        if sum(len(text.encode()) for text in keep.files.values()) > MAX_FILE_BYTES:
+            raise TooLargeError(f"the written files have more than {MAX_FILE_BYTES >> 10} KiB")
+
+        def change(repo: RepoRecord) -> RepoRecord:
+            if not self._has_submitted:
+                return repo if repo.is_deployed else replace(repo, files=keep.files)
+            if (run := repo.run) is not None and run.switch is not None:
+                repo = replace(repo, url=run.switch.url, branch=run.switch.branch, head=run.commit, poll_trouble=None)
+                repo = self._sealed.with_new_token(replace(repo, run=replace(run, switch=None)))
+            return replace(repo, files=keep.files, hidden_env=keep.hidden_env)
+
+        await self._change(change)
 
     async def _bind_name(self, planned: job.Planned) -> None:
         repo, name = self._repo, planned.deployment

@@ -71,6 +71,7 @@ class StateUploads:
             *(tables.access_trust, tables.access_grants, tables.tokens),
         )
         self._changed = cache.changed(
+            tables.repos,
             *self._access,
             tables.backups,
             tables.data_targets,
@@ -245,6 +246,7 @@ class StateUploads:
         cache, tables = self._cache, self._tables
         deployments = cache.snapshot(tables.deployments).values()
         saved = {key[0] for key in cache.snapshot(tables.data_plans)}
+        repos = (record.value for record in cache.snapshot(tables.repos).values())
         # A restored server would repeat the last run of these crons if its state lacked that run
         catching_up = {
             (record.key[0], name)
@@ -258,4 +260,5 @@ class StateUploads:
             *((key, one.value.generation.id) for key, one in cache.snapshot(tables.volumes).items() if key[0] in saved),
             *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),
             *(record.mod_revision for record in cache.snapshot(tables.backup_keys).values()),
+            *((repo.id, repo.url, repo.branch, repo.token, *repo.files.items()) for repo in repos if repo.is_deployed),
         }

@@ -67,7 +67,9 @@ class VolumeViews:
         for user in self.users(key):
             if (user.node,) in nodes and (user.node,) not in reports:
                 name = nodes[user.node or "",].value.name
-                return f"if {name} is switched off, let {user.name} start elsewhere, and repeat: zlayer node lost {name}"
+                return (
+                    f"if {name} is switched off, let {user.name} start elsewhere, and repeat: zlayer node lost {name}"
+                )
         return f"let a service that uses it start, and repeat the command; zlayer why {key[0]} shows what it waits for"
 
     def users(self, key: VolumeKey) -> Sequence[Allocation]:

@@ -57,6 +57,13 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
     is_yes_no: bool = False  # answer with "y" or "n"
 
 
+class Switch(msgspec.Struct, frozen=True):
+    """Another address or branch for a repository that is deployed. It holds only once its run has deployed it."""
+
+    url: str
+    branch: str
+
+
 class Run(msgspec.Struct, frozen=True, kw_only=True):
     """One execution of `zlayer ship` for a repository."""
 
@@ -66,6 +73,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     caller: Caller | None = None  # None: a push
     options: ShipOptions = ShipOptions()
     checks_push: bool = False  # afterwards, plan the commit as a push would
+    switch: Switch | None = None
     commit: str = ""
     subject: str = ""  # the first line of the commit's message
     base_revision: int = 0  # of the deployment when the run began
@@ -117,7 +125,9 @@ class RepoRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_key_shown: bool = False
     key: Sealed | None = None
     token: Sealed | None = None
-    env_file: Sealed | None = None  # only while a person's run has not ended
+    # These two exist only while a person's run has not ended
+    new_token: Sealed | None = None  # replaces `token` if the host accepts it
+    env_file: Sealed | None = None
 
     files: dict[str, str] = {}  # written by `ship`; each run adds those that its commit lacks
     # The hash of the committed .env, or of an empty one, over which given values have won. None: none were given
