@@ -187,8 +187,21 @@ def busy(*, streams: dict[str, int], millicores: dict[str, int]) -> tuple[NodeSt
 
 
 def test_the_autoscaler_removes_the_least_busy_replica() -> None:
-    views, stats = (view(1), view(2), view(3)), busy(streams={"new1": 1, "new2": 8}, millicores={"new3": 900})
-    assert actions(state(*views, stats=stats, is_autoscaled=True)) == (Drain(views[0], "scaled to 2"),)
+    views, stats = (view(1), view(2), view(3)), busy(streams={"new1": 8, "new2": 1}, millicores={"new3": 900})
+    assert actions(state(*views, stats=stats, is_autoscaled=True)) == (Drain(views[1], "scaled to 2"),)
+
+
+@pytest.mark.parametrize(("health", "leaving"), [("healthy", 2), ("unhealthy", 1)])
+def test_replica_1_is_the_last_of_equally_healthy_ones_to_leave(health: str, leaving: int) -> None:
+    views, stats = (view(1, health=health), view(2)), busy(streams={"new2": 8}, millicores={})
+    step = actions(state(*views, wanted=1, stats=stats, is_autoscaled=True))
+    assert [action.view.allocation.replica for action in step] == [leaving]
+
+
+def test_an_old_replica_with_a_number_above_the_wanted_count_stops_first() -> None:
+    olds = (view(2, "old"), view(3, "old"), view(4, "old"))
+    stopped = [one.view for one in actions(state(view(1), *olds, wanted=3)) if isinstance(one, Drain)]
+    assert stopped == [olds[2]]
 
 
 @pytest.mark.parametrize("more", [{"is_autoscaled": False}, {"spec": OWN}, {"is_network_shared": True}])

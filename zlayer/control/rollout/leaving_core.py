@@ -15,18 +15,20 @@ _CORE_MILLICORES = 1000
 
 def order_for_leaving(views: Sequence[AllocationView], state: ServiceState) -> list[AllocationView]:
     """Return the replicas in the order in which a scale-down removes them: those that serve nobody first, then the
-    least busy, and of equal ones the highest number.
+    least busy, and of equal ones the highest number. Scripts name replica 1, so it is the last of the equally healthy
+    ones, unless the room on its node is needed.
 
     Only the number decides after an operator's `scale`, and where a number stands for a volume or a network."""
     if not state.is_autoscaled or state.has_own_data or state.is_network_shared:
         return sorted(views, key=lambda view: (is_healthy(view), -view.allocation.replica, -view.allocation.created_at))
     work = _measure_work(state)
 
-    def order(view: AllocationView) -> tuple[bool, bool, bool, int, int]:
+    def order(view: AllocationView) -> tuple[bool, bool, bool, bool, int, int]:
         allocation = view.allocation
         is_elsewhere = state.yields_on not in (None, allocation.node)
         is_placed = allocation.node is not None
-        return is_placed, is_elsewhere, is_healthy(view), work.get(allocation.id, 0), -allocation.replica
+        is_first = allocation.replica == 1
+        return is_placed, is_elsewhere, is_healthy(view), is_first, work.get(allocation.id, 0), -allocation.replica
 
     return sorted(views, key=order)
 

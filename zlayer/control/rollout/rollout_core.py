@@ -308,11 +308,13 @@ def _replaceable_replicas(
 
 
 def _stop_order(view: AllocationView, state: ServiceState) -> tuple[bool, ...]:
-    """Sort key for old replicas: those that serve nobody stop first; equal ones in order of their numbers."""
+    """Sort key for old replicas: those that serve nobody stop first, then those with a number above the wanted
+    count; equal ones in order of their numbers."""
     node = view.allocation.node
     is_elsewhere = state.yields_on not in (None, node)
     is_on_good_node = node not in state.drained | state.broken
-    return node is not None, is_healthy(view), not is_untried(view, state), is_on_good_node, is_elsewhere
+    is_wanted = view.allocation.replica <= state.wanted
+    return node is not None, is_healthy(view), not is_untried(view, state), is_on_good_node, is_elsewhere, is_wanted
 
 
 def _is_unprepared(view: AllocationView) -> bool:
