@@ -27,6 +27,7 @@ from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
 KILLS = 3
 KILLS_WITHIN_S = 3600.0
+STABLE_S = 30.0  # a replica that has crashed again and again has to run for so long
 _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 
@@ -256,7 +257,9 @@ def _describe_failures(reports: Sequence[tuple[str, FailingEndpoint]], *, has_no
 
 def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the services whose present replicas were killed three times in the last hour, and since the last deploy,
-    which may have raised their limits. Visitors notice that only if there is no second replica."""
+    which may have raised their limits. Visitors notice that only if there is no second replica.
+
+    Exits soon after a start count only while they continue: a database that starts late causes them, too."""
     for name, service in status.services():
         records = status.records.get(service.deployment)
         if records is None:
@@ -281,6 +284,31 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
                 deployment=service.deployment,
                 services=(name,),
             )
+        elif service.status == "ready" and (view := _find_crash_loop(records.views.get(service.name, ()), now)):
+            cause, fix = explain_exit(view, records)
+            yield Problem(
+                kind="restarts",
+                subject=name,
+                severity="warning",
+                summary=f"{name} has crashed {view.allocation.failures} times in a row, and has just started again",
+                cause=cause,
+                fix=fix,
+                command=f"zlayer why {name}",
+                deployment=service.deployment,
+                services=(name,),
+            )
+
+
+def _find_crash_loop(views: Iterable[AllocationView], now: float) -> AllocationView | None:
+    """Return a replica that keeps crashing. One without a health check is ready between its crashes."""
+    for view in views:
+        status = view.status
+        if status is None or status.last_exit is None or view.allocation.desired == "stopped":
+            continue
+        is_new = now - (status.started_at or 0.0) < STABLE_S
+        if view.allocation.failures >= KILLS and status.last_exit.code != 0 and is_new:
+            return view
+    return None
 
 
 def explain_exit(view: AllocationView, observed: ObservedDeployment) -> tuple[str, str]:

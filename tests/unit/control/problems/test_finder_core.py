@@ -12,7 +12,7 @@ from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.finder_core import find_problems
 from zlayer.control.problems.kinds_core import Observation, Problem, without_output
 from zlayer.control.status.status_core import ObservedDeployment
-from zlayer.model.allocation import Allocation, AllocationView
+from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.api import (
     CertificateView,
     DeploymentDetails,
@@ -310,6 +310,21 @@ def test_three_kills_in_an_hour(ages_s: tuple[float, ...], replicas: int, severi
     assert severities(found).get("restarts/shop/web") == severity
     deployed = changed(records(view)["shop"], record=changed(records()["shop"].record, updated_at=NOW - 50))
     assert find(records={"shop": deployed}).problems == {}
+
+
+@pytest.mark.parametrize(("failures", "running_s", "severity"), [(3, 5, "warning"), (2, 5, None), (3, 31, None)])
+def test_a_replica_that_is_ready_between_its_crashes(failures: int, running_s: int, severity: str | None) -> None:
+    allocation = Allocation(id=AllocationId("a"), deployment="shop", service="web", replica=1, revision=1, workload="w")
+    status = AllocationStatus(
+        id=allocation.id,
+        node=NodeId("n1"),
+        attempt=failures + 1,
+        phase="running",
+        started_at=NOW - running_s,
+        last_exit=ExitRecord(code=1, reason="exit code 1", at=NOW - running_s - 4),
+    )
+    view = AllocationView(allocation=changed(allocation, attempt=failures + 1, failures=failures), status=status)
+    assert severities(find(WEB, records=records(view))).get("restarts/shop/web") == severity
 
 
 def test_a_full_disk_is_an_error_that_names_its_largest_users() -> None:
