@@ -130,6 +130,8 @@ class UnknownKeys:
         if len(names.split()) == len(known):
             return f", expected {names}", "remove it, or correct the indentation"
         fix = f"remove it; `zlayer spec explain {show_path(self._path)}` lists the keys" if self._path else "remove it"
+        if self._path:
+            fix += ". If a newer release has this key, upgrade zlayer here and on the server"
         return f"; similar keys: {names}" if names else "", fix
 
     def _find_outer(self, key: str) -> Path:
