@@ -96,10 +96,13 @@ class LossNotConfirmedError(ConflictError):
 
 
 class FilesNotKeptError(ConflictError):
-    """The revision would delete data that a service with the field `disposable` has written outside its volumes. No
-    confirmation applies: keep the files in a volume, or list them in that field. Nothing was changed."""
+    """The revision would delete data that a service with the field `disposable` has written outside its volumes. Keep
+    the files in a volume, list them in that field, or give them up for one command by `--delete-files PATH`. `--yes`
+    does not apply. Nothing was changed."""
 
     code = "files-not-kept"
+    files: tuple[str, ...] = ()  # the paths that a request has to give up
+    alternatives: tuple[str, ...] = ()  # the other ways to continue
 
 
 class UpgradeFailedError(ConflictError):

@@ -35,7 +35,7 @@ from zlayer.api.routes.images import IMAGE_ROUTES
 from zlayer.api.routes.jobs import JobRoutes
 from zlayer.api.routes.join_tokens import TokenRoutes
 from zlayer.api.routes.notices import NoticeRoutes
-from zlayer.api.routes.origins import get_origins, list_sent_files
+from zlayer.api.routes.origins import get_origins, list_mounted_volumes, list_sent_files
 from zlayer.api.routes.own_node import NODE_ROUTES
 from zlayer.api.routes.plan import make_plan
 from zlayer.api.routes.problem_list import list_problems
@@ -60,6 +60,7 @@ ROUTES: tuple[Any, ...] = (
     list_states,
     make_plan,
     get_origins,
+    list_mounted_volumes,
     list_sent_files,
     *ROLLOUT_ROUTES,
     ServiceRoutes,

@@ -1,7 +1,7 @@
 """Finds the data outside of volumes that a new revision deletes, by asking the nodes of the running replicas.
 
-The invariant: such a file of a replaced replica is carried into a new volume, is `disposable`, or is reported here. If
-a node cannot tell, that is reported instead.
+The invariant: such a file of a replaced replica is carried into a new volume, is `disposable`, was given up by the
+request, or is reported here. If a node cannot tell, that is reported instead.
 """
 
 import asyncio
@@ -59,11 +59,20 @@ class _Change(NamedTuple):
 
 
 class FileCheck:
-    """The check of one request. `unbuilt`: services whose images do not exist yet. `only_warns`: nothing is refused."""
+    """The check of one request. `unbuilt`: services whose images do not exist yet. `only_warns`: nothing is refused.
+    `given_up`: paths that count as `disposable` in this request."""
 
     def __init__(
-        self, deps: ServerDeps, before: Deployment, after: Deployment, unbuilt: Collection[str], *, only_warns: bool
+        self,
+        deps: ServerDeps,
+        before: Deployment,
+        after: Deployment,
+        unbuilt: Collection[str],
+        *,
+        only_warns: bool,
+        given_up: Sequence[str] = (),
     ) -> None:
+        self._given_up = given_up
         self._deps, self._before, self._after = deps, before, after
         self._unbuilt, self._only_warns = unbuilt, only_warns
         self._advised: set[str] = set()  # names of volumes
@@ -124,7 +133,8 @@ class FileCheck:
     async def _ask_replicas(self, change: _Change) -> Answers:
         async def ask(view: AllocationView) -> DataFiles | None:
             targets, node = tuple(volume.target for volume in change.added), view.allocation.node
-            call = FindDataFiles(allocation=view.allocation.id, disposable=change.disposable or (), volumes=targets)
+            disposable = (*(change.disposable or ()), *self._given_up)
+            call = FindDataFiles(allocation=view.allocation.id, disposable=disposable, volumes=targets)
             if node is not None and not (view.is_lost or view.is_node_lost):
                 with contextlib.suppress(ZlayerError, TimeoutError):
                     async with asyncio.timeout(ASK_S):

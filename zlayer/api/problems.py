@@ -126,6 +126,8 @@ def to_problem(exc: Exception, request_id: str) -> Problem:
         problem = _create_problem(exc.code, status, message, request_id, where=exc.where, fix=exc.fix, details=details)
         if isinstance(exc, errors.LossNotConfirmedError | errors.UpgradeNotConfirmedError):
             return msgspec.structs.replace(problem, alternatives=exc.alternatives)
+        if isinstance(exc, errors.FilesNotKeptError):
+            return msgspec.structs.replace(problem, alternatives=exc.alternatives, files=exc.files)
         if isinstance(exc, errors.DataBackupError) and exc.outcome:
             return msgspec.structs.replace(problem, outcome=exc.outcome)
         return problem

@@ -4,3 +4,4 @@
 """
 
 API_OPTIONS = ("socket", "host", "context")  # options that select an API; here because completion starts without click
+TYPED_WORDS = "zlayer.typed-words"  # key in `Context.meta`: the command line after the global options

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from zlayer import __version__
+from zlayer.cli import TYPED_WORDS
 from zlayer.cli.api_options import api_options
 from zlayer.cli.lazy import SETTINGS, LazyGroup, Table
 from zlayer.errors import ZlayerError
@@ -120,7 +121,7 @@ class ZlayerGroup(LazyGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find a command, and then turn on garbage collection, which ignores objects created by imports."""
-        ctx.meta[__name__] = args
+        ctx.meta[TYPED_WORDS] = args
         name, command, words = super().resolve_command(ctx, args)
         if not gc.isenabled():
             gc.freeze()
@@ -147,7 +148,7 @@ class ZlayerGroup(LazyGroup):
 
     def _arguments(self, ctx: click.Context) -> list[str]:
         """Return the words after the names of the command and its subcommands."""
-        words: list[str] = [*ctx.meta.get(__name__, ())]
+        words: list[str] = [*ctx.meta.get(TYPED_WORDS, ())]
         command: click.Command | None = self
         while words and isinstance(command, click.Group):
             command = command.get_command(ctx, words.pop(0))

@@ -55,6 +55,7 @@ class ApiError(ZlayerError):
         self.problem_type = body.get("type", "")  # urn:zlayer:problem:CODE
         self.details: list[str] = body.get("details") or []
         self.alternatives: list[str] | None = body.get("alternatives")
+        self.files: list[str] = body.get("files") or []  # that the request would delete
         self.outcome: str = body.get("outcome", "")
         self.is_unknown_name = status == http.HTTPStatus.NOT_FOUND and body.get("type") not in UNKNOWN_ROUTE_TYPES
         if body.get("type") in UNKNOWN_ROUTE_TYPES:  # the API's own message is for people who write programs
@@ -464,12 +465,21 @@ def node_path(name: str, rest: str = "") -> str:
     return f"/api/v1/nodes/{quote(name, safe='')}{rest}"
 
 
+def with_deleted_files(path: str, files: Iterable[str]) -> str:
+    """Return the path of a request that may delete these files outside of volumes."""
+    return _add_query(path, urlencode([("delete_files", file) for file in files]))
+
+
 def _request_target(path: str, query: dict[str, object]) -> str:
     """Return path and query. Raises InvalidError for an empty name: the path would be that of another resource."""
     if "" in path.split("/")[1:] and path != "/":
         raise InvalidError("a name is empty", fix="write it; a variable of the shell may not be set")
     given = {key: _query_value(value) for key, value in query.items() if value not in (None, "")}
-    return path + (f"?{urlencode(given)}" if given else "")
+    return _add_query(path, urlencode(given))
+
+
+def _add_query(path: str, query: str) -> str:
+    return f"{path}{'&' if '?' in path else '?'}{query}" if query else path
 
 
 def _query_value(value: object) -> str:

@@ -2,9 +2,9 @@
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
-from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.client.api_client import ApiClient, ApiError, with_deleted_files
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import (
     DeployFailedError,
@@ -32,20 +32,32 @@ SUBMIT_S = 3600.0  # the node may copy a database's files for an upgrade before 
 
 
 def submit(
-    client: ApiClient, request: DeployRequest, *, if_revision: int | None = None, strict_upgrades: bool = False
+    client: ApiClient,
+    request: DeployRequest,
+    *,
+    if_revision: int | None = None,
+    strict_upgrades: bool = False,
+    delete_files: Sequence[str] = (),
 ) -> DeploymentDetails:
     """Send the file. Returns when the node has accepted it; raises ApiError with all mistakes in `details`.
 
     `if_revision`: refuse the file unless the deployment is at this revision. `strict_upgrades`: the node refuses
-    each upgrade of data that the request does not confirm, instead of deciding it.
+    each upgrade of data that the request does not confirm, instead of deciding it. `delete_files`: paths
+    outside of volumes that the revision may delete.
     """
     # The answer comes after an upgrade of the data, and after the seed of a first preview
     if request.branch or request.upgrades_data or request.accepts_losses:
         return client.send(
-            "POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision, timeout_s=None
+            "POST",
+            with_deleted_files("/api/v1/deployments", delete_files),
+            request,
+            DeploymentDetails,
+            if_match=if_revision,
+            timeout_s=None,
         )
     # A query parameter, because earlier servers refuse unknown fields of the body
     path = "/api/v1/deployments" + ("?strict_upgrades=true" if strict_upgrades else "")
+    path = with_deleted_files(path, delete_files)
     return client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=SUBMIT_S)
 
 

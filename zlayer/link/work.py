@@ -187,6 +187,12 @@ class MeasureVolumes(Call[tuple[VolumeUse, ...]], frozen=True, kw_only=True):
     volumes: tuple[VolumeKey, ...]
 
 
+class ListVolumeFiles(Call[tuple[str, ...]], frozen=True, kw_only=True):
+    """List the printable names of the first regular files at the top of a named volume."""
+
+    volume: VolumeKey
+
+
 class FindEmptyStart(Call[str], frozen=True, kw_only=True):
     """Answered by a random ID for the last time that the volume was empty on this node, if there was one. Once that is
     `known` and the volume has files, the next time gets another ID."""

@@ -130,6 +130,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                     yield chunk
             case w.MeasureVolumes(volumes=volumes):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))
+            case w.ListVolumeFiles(volume=volume):
+                yield msgspec.json.encode(await self._volumes.list_files(volume))
             case w.FindEmptyStart(volume=volume, known=known):
                 yield msgspec.json.encode(await self._volumes.find_empty_start(volume, known))
             case w.WriteVolume(volume=volume, is_replaced=is_replaced, size_bytes=size_bytes):

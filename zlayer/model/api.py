@@ -33,6 +33,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     details: list[str] | None = None  # one line per mistake
     request_id: str = ""
     alternatives: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # of an unconfirmed loss: how to avoid it
+    files: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # of `files-not-kept`: the paths for `delete_files`
     outcome: str | msgspec.UnsetType = msgspec.UNSET  # "not-running": a restore is complete, but for the start
 
 

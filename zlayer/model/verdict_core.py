@@ -77,7 +77,8 @@ def _judge_replica(service: ServiceDetails, replica: ReplicaView, place: Place) 
         summary = f"{revision} runs, but {service.name} answers with an error"
         yield Verdict(state="failed", summary=summary, cause=replica.answer_error, fix=advise("answers-error", place))
     elif service.status == "degraded" and replica.revision == service.revision and has_exited:
-        summary = f"{revision} ran, but {service.name} exited after its first answer"
+        moment = "after its first answer" if service.endpoints else "soon after its start"
+        summary = f"{revision} ran, but {service.name} exited {moment}"
         fix = find_fix(service.conditions) or f"zlayer logs {place.service}"
         yield Verdict(state="failed", summary=summary, cause=without_advice(replica.exit_reason, fix), fix=fix)
     elif replica.is_unconfirmed and replica.health == "healthy" and not replica.is_asleep:

@@ -692,7 +692,8 @@ SERVICE = ServiceTable(
             ListOf(FILE_PATH),
             "Files and folders outside of volumes that a deploy may delete; `*` stands for any characters in a name. "
             "With this field, even as `[]`, a revision that would delete other data of a replica is refused, also "
-            "with `--yes`. Caches, logs and temporary files need no entry. A change of the field replaces no replica. "
+            "with `--yes`; `--delete-files PATH` gives files up for one command. "
+            "Caches, logs and temporary files need no entry. A change of the field replaces no replica. "
             "`zlayer ship` writes it for a new app without a Dockerfile.",
             default_text="all, with a warning",
         ),

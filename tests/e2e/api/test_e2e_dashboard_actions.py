@@ -77,6 +77,31 @@ async def test_an_empty_node_offers_to_deploy_the_first_app(shared: Instance, tm
             assert [line for line in browser.complaints if "status of 422" not in line] == []  # the mistake above
 
 
+async def test_files_outside_of_volumes_are_deleted_only_after_a_question(shared: Instance, tmp_path: Path) -> None:
+    shared.deploy(deployment("lab", echo=service(disposable=[])))
+    shared.zlayer("exec", "--user", "0", "lab/echo", "--", "python3", "-c", "open('/<b>a&b', 'w').write('ann')")
+
+    async def stop() -> None:
+        await click(browser, "Stop lab/echo")
+        await browser.until("document.querySelector('dialog')?.innerText.includes('503')")
+        await browser.run(f"{CONFIRM}.click()")
+        await browser.until("document.querySelector('dialog li')?.innerText === '/<b>a&b'")
+
+    with linked(shared) as link:
+        async with browsing(tmp_path) as browser:
+            await browser.resize(1440, 900)
+            await open_page(browser, link, "#/service/lab/echo")
+            await stop()
+            await picture(browser, "delete-files")
+            await browser.run("document.querySelector('dialog [type=button]').click()")
+            await result(browser, "zlayer freeze lab/echo")
+            assert [one["is_ready"] for one in shared.replicas("lab/echo")] == [True]
+            await stop()
+            await browser.call("Input.insertText", text="delete")
+            await browser.press("Enter")
+            await result(browser, "lab/echo stops")
+
+
 async def test_each_action_changes_the_node(shared: Instance, tmp_path: Path) -> None:
     shared.deploy(web())
     shared.deploy(deployment("tasks", migrate=JOB))

@@ -61,6 +61,9 @@ def test_the_guide_moves_an_app_with_its_own_dockerfile(
     (folder / "README.md").write_text("a change")
     server.type(folder, "ship")
     assert [server.curl(f"{url}/{path}") for path in ("bills", "receipts")] == ["old,tea"] * 2
+    (folder / "zlayer.yaml").unlink()  # as in a fresh checkout
+    server.type(folder, "ship", "--yes", "--host", f"{name}.example.com")
+    assert [server.curl(f"{url}/{path}") for path in ("", "bills", "receipts")] == [OLD_KEY, "old,tea", "old,tea"]
     if name == "laravel":
         listing = ("exec", "laravel/web", "--", "ls", "-A", uploads)
         server.node.wait(lambda: ".scheduled" in server.type(folder, *listing), "a scheduled task", 130)

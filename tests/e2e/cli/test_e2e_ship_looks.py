@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from rig.cli.app_server import AppServer, app_server
-from rig.cli.source_apps import VERSION, edit, package, write_app
+from rig.cli.source_apps import VERSION, edit, package, under, write_app
 from rig.cli.writing_apps import CODE, Store, draw_stores, follow_advice, make_files
 from rig.seeds import choose_seed
 
@@ -95,7 +95,7 @@ def test_a_first_ship_keeps_a_database_and_a_terminal_is_offered_the_rest(server
     written = (app.folder / "zlayer.yaml").read_text()
     assert "! replacing offered/web deletes" in server.type(app.folder, "ship", "--dry-run", code=1)
     assert "/app/guests.json" in server.type(app.folder, "restart", "offered", code=1)
-    server.type_at_terminal(app.folder, "ship", answers="n\n", code=1)
+    server.type_at_terminal(app.folder, "ship", answers="n\nn\n", code=1)
     assert (app.folder / "zlayer.yaml").read_text() == written
     server.type_at_terminal(app.folder, "ship", answers="y\n")
     app.version = app.written_version
@@ -103,6 +103,39 @@ def test_a_first_ship_keeps_a_database_and_a_terminal_is_offered_the_rest(server
     app.change_code()
     assert app.ship() == ""
     server.type(app.folder, "down", "offered")
+
+
+def test_a_terminal_is_asked_before_files_are_deleted(server: AppServer, tmp_path: Path) -> None:
+    app = ShippedApp(server, tmp_path / "asked", [Store("json", "guests.json")])
+    app.add_record()
+    server.type_at_terminal(app.folder, "restart", "asked", answers="n\n", code=1)
+    app.change_code()
+    server.type_at_terminal(app.folder, "ship", "--yes", answers="y\ny\n", code=1)
+    app.check()
+    server.type_at_terminal(app.folder, "ship", answers="n\ny\n")
+    app.version, app.records = app.written_version, []
+    app.add_record()
+    assert "asked/web is stopped" in server.type_at_terminal(app.folder, "stop", "asked", answers="y\n")
+    server.type(app.folder, "down", "asked")
+
+
+def test_a_fresh_checkout_keeps_the_database_of_the_first_ship_or_stops(server: AppServer, tmp_path: Path) -> None:
+    stores = [Store("wal", "notes.db")]
+    app = ShippedApp(server, tmp_path / "first/fresh", stores)
+    ship = ("ship", "--yes", "--host", "fresh.example.com")
+    app.add_record()
+    server.type(write_app(tmp_path / "second/fresh", make_files(stores)), *ship)
+    app.add_record()
+    server.type(tmp_path, "down", "fresh")
+    site = write_app(tmp_path / "site/fresh", {"index.html": "closed"})
+    assert "add --leave-volume zlayer-data" in server.type(site, *ship, code=1)
+    server.type(write_app(tmp_path / "third/fresh", make_files(stores)), *ship)
+    app.check()
+    server.type(site, *ship, "--leave-volume", "zlayer-data")
+    assert server.curl(app.url) == "closed"
+    server.type(app.folder, "ship", "--yes")
+    app.check()
+    server.type(tmp_path, "down", "fresh")
 
 
 def write_server(folder: Path, code: str) -> Path:
@@ -113,13 +146,39 @@ def write_server(folder: Path, code: str) -> Path:
 SERVE = 'require("node:http").createServer((_, response) => response.end("hello"))'
 
 
-def test_an_app_on_loopback_stops_the_first_ship(server: AppServer, tmp_path: Path) -> None:
+def test_an_app_on_loopback_stops_the_first_ship_at_a_terminal(server: AppServer, tmp_path: Path) -> None:
     folder = write_server(tmp_path / "local", f'{SERVE}.listen(process.env.PORT, "127.0.0.1");')
-    assert "listen on 0.0.0.0" in server.type(folder, "ship", "--host", "local.example.com", code=1)
+    assert "listen on 0.0.0.0" in server.type_at_terminal(
+        folder, "ship", "--host", "local.example.com", answers="", code=1
+    )
     edit(folder / "main.js", "127.0.0.1", "0.0.0.0")
     server.type(folder, "ship")
     assert server.curl("https://local.example.com") == "hello"
     server.type(folder, "down", "local")
+
+
+@pytest.mark.parametrize("moves", [True, False])
+def test_a_script_is_warned_of_loopback_and_waits_for_the_deadline(
+    server: AppServer, tmp_path: Path, moves: bool
+) -> None:
+    code = f'const setup = {SERVE}.listen(process.env.PORT, "127.0.0.1");'
+    if moves:
+        code += f"setTimeout(() => setup.close(() => {SERVE}.listen(process.env.PORT)), 8000);"
+    folder = write_server(tmp_path / f"slow{moves:d}", code)
+    web = {
+        "image": {"build": {"file": "zlayer.Dockerfile"}},
+        "endpoints": [
+            {"name": "web", "protocol": "http", "port": 3000, "expose": "public", "host": "slow.example.com"}
+        ],
+        "update": {"healthy_deadline": "60s" if moves else "12s"},
+    }
+    write_app(
+        folder, {"zlayer.yaml": json.dumps({"version": "v1", "deployment": folder.name, "services": {"web": web}})}
+    )
+    output = server.type(folder, "ship", code=0 if moves else 1)
+    assert re.search(r"warning: .* only on localhost", output)
+    assert bool(re.search(r"try: .* listen on 0\.0\.0\.0", output)) != moves
+    server.type(folder, "down", folder.name)
 
 
 @pytest.mark.parametrize("has_terminal", [True, pytest.param(False, marks=pytest.mark.long)])
@@ -159,3 +218,18 @@ def test_the_bundle_of_a_server_is_not_published_as_a_site(server: AppServer, tm
     assert ("built     web" in output, "such as server/server.js" in output) == (True, True)
     assert server.node.api("GET", "/api/v1/deployments/bundle").status == 404
     assert not (folder / "zlayer.yaml").exists()
+
+
+def test_a_script_of_a_server_is_published_only_on_purpose(server: AppServer, tmp_path: Path) -> None:
+    build = "mkdir -p dist && cp -r pages/* dist"
+    files = {".nvmrc": "22\n", "package.json": package("vite=file:bundler", scripts={"build": build})}
+    files["bundler/package.json"] = '{"name": "vite", "version": "6.0.0"}'
+    output = {"index.html": "page", "api/index.js": 'import {Hono} from "hono";'}
+    ship = ("ship", "--yes", "--host", "script.example.com")
+    folder = write_app(tmp_path / "script", files | under("pages", output))
+    assert "api/index.js, which imports hono" in server.type(folder, *ship, code=1)
+    server.type(write_app(folder, under("dist", output)), *ship, "dist")
+    assert "Hono" in server.curl("https://script.example.com/api/index.js")
+    (folder / "zlayer.yaml").unlink()
+    assert "warning: services.web: visitors can download api/index.js" in server.type(folder, *ship)
+    server.type(folder, "down", "script")

@@ -1,6 +1,8 @@
 """Files that a container writes outside its volumes are not lost by surprise."""
 
 import json
+import shlex
+from functools import partial
 
 import pytest
 from rig.instance import Instance
@@ -175,3 +177,43 @@ def test_a_deploy_warns_if_a_volume_hides_the_changes_of_its_image(node: Instanc
     assert "hides" not in node.deploy(web("v1")).stderr
     assert "the volume pages at /www hides the new image's changes of /www/index.html" in node.deploy(web("v2")).stderr
     assert "hides" not in node.deploy(web("v2", env={"A": "1"})).stderr
+
+
+def test_each_refusal_prints_the_command_that_deletes_the_files_once(node: Instance) -> None:
+    fields = {"disposable": [], "env": {"KEY": "$S:key"}}
+    node.zlayer("secret", "set", "key", "--grant", "lab", piped="first")
+    node.deploy(deployment("lab", early=service(endpoints=[], disposable=[]), echo=service(**fields)))
+    changed = node.spec_file(deployment("lab", early=service(endpoints=[]), echo=service(**fields, user="0")))
+    for words in (
+        ["restart", "lab/echo"],
+        ["rollout", "restart", "lab"],
+        ["env", "set", "lab", "MODE=leaked", "--service", "echo"],
+        ["secret", "rotate", "key"],
+        ["deploy", str(changed), "--yes"],
+        ["stop", "lab"],
+    ):
+        run_as_root(node, "open('/my guests.json', 'w').write('ann')")
+        refused = node.zlayer(*words, piped="second", check=False)
+        assert (refused.returncode, "leaked" in refused.stderr) == (1, False), refused
+        assert ("zlayer freeze lab/echo" in refused.stderr) == (words[0] == "stop")
+        assert [one["desired"] for one in node.replicas("lab/early") if one["is_ready"]] == ["running"]
+        before = {one["allocation"] for one in node.replicas("lab/echo") if one["is_ready"]}
+        advised = shlex.split(refused.stderr.partition("this once: `zlayer ")[2].partition("`")[0])
+        assert advised[:2] == ["--socket", str(node.socket)]
+        node.zlayer(*advised[2:], piped="second")
+        node.wait(partial(has_replaced, node, before), "the replacement")
+
+
+def has_replaced(node: Instance, allocations: set[str]) -> bool:
+    running = [one for one in node.replicas("lab/echo") if one["phase"] != "stopped"]
+    return all(one["is_ready"] and one["allocation"] not in allocations for one in running)
+
+
+def test_a_worker_that_crashes_after_its_start_shows_its_error(shared: Instance) -> None:
+    command = {"entrypoint": ["python3", "-c", "import time; time.sleep(4); {}['QUEUE']"], "args": []}
+    worker = {"image": service()["image"], "command": command, "update": {"min_healthy_time": "0s"}}
+    web = service(health={}, update={"min_healthy_time": "20s"})  # the deploy waits for its second answer
+    failed = shared.deploy(deployment("lab", web=web, worker=worker), check=False)
+    assert (failed.returncode, "KeyError: 'QUEUE'" in failed.stderr) == (1, True), failed
+    assert "worker exited soon after its start" in failed.stderr
+    shared.wait(lambda: "times in a row" in shared.zlayer("status", check=False).stdout, "the warning", 60)

@@ -75,3 +75,35 @@ async def test_only_a_replacement_asks_a_node_and_a_preview_only_warns(tmp_path:
         assert (await api.deploy(NEXT)).status == 409
         accepted = await deploy_preview(NEXT)
         assert (accepted.status, "/app/guests.json" in warnings(accepted)) == (201, True)
+
+
+def answer_unless_given_up(api: ControlPlane) -> None:
+    async def answer(work: object) -> object:
+        if not isinstance(work, FindDataFiles):
+            return NotImplemented
+        return DataFiles() if "/app/guests.json" in work.disposable else GUESTS
+
+    api.answer = answer
+
+
+@pytest.mark.parametrize(
+    ("route", "body"),
+    [
+        ("deployments", {"spec": NEXT}),
+        ("deployments/shop/restart", {}),
+        ("deployments/shop/services/web/restart", {}),
+        ("deployments/shop/services/web/scale", {"replicas": 0}),
+        ("deployments/shop/variables", {"values": {"KEY": "new"}, "services": ["web"]}),
+    ],
+)
+async def test_a_request_gives_up_the_paths_that_its_refusal_names(tmp_path: Path, route: str, body: object) -> None:
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        await api.deployed(FILE)
+        answer_unless_given_up(api)
+        refused = await api.request("POST", f"/api/v1/{route}?delete_files=/app/other", body)
+        assert (refused.status, refused.json["files"]) == (409, ["/app/guests.json"])
+        assert ("zlayer freeze shop/web" in refused.json["fix"]) == route.endswith("scale")
+        assert (await api.request("POST", f"/api/v1/{route}?delete_files=app", body)).status == 400
+        accepted = await api.request("POST", f"/api/v1/{route}?delete_files=/a&delete_files=/app/guests.json", body)
+        assert accepted.status in (200, 201)

@@ -232,6 +232,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/status",
         "GET /api/v1/deployments/{name}/spec",
         "GET /api/v1/deployments/{name}/origins",
+        "GET /api/v1/deployments/{name}/mounted-volumes",
         "GET /api/v1/deployments/{name}/sent-files",
         "GET /api/v1/deployments/{name}/watch",
         "GET /api/v1/deployments/{name}/logs",

@@ -187,7 +187,9 @@ def test_a_deployer_cannot_compare_a_secret_or_read_other_origins(laptop: Sender
     assert len({ci.type("plan", "zlayer.yaml", exported={"TOKEN": one}) for one in ("birch-5521", "wrong-5521")}) == 1
     body = {"spec": "", "secrets": {f"{ci.name}-api-token": "birch-5521"}}
     assert server.call(server.remote.request("POST", "/api/v1/plan", body, token=ci.token)).status == 403
-    for rights, route in itertools.product((("reader",), ("deployer", "other")), ("origins", "sent-files")):
+    for rights, route in itertools.product(
+        (("reader",), ("deployer", "other")), ("origins", "sent-files", "mounted-volumes")
+    ):
         token = server.call(server.remote.token(*rights))
         assert server.call(server.remote.get(f"/api/v1/deployments/{ci.name}/{route}", token)).status == 403
 

@@ -10,6 +10,7 @@ from litestar.params import FromPath, FromQuery, JSONBody
 from zlayer.api.auth.authorization import check_deployment, limits_of, visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
 from zlayer.api.routes.major_upgrades import undo_last_upgrade
@@ -253,7 +254,12 @@ async def get_restore_choice(deployment: FromPath[str], service: FromPath[str], 
     opt={"role": "operator", "scope": "deployment"},
 )
 async def restore_data(
-    deployment: FromPath[str], service: FromPath[str], data: JSONBody[DataRestoreRequest], deps: Deps, request: Caller
+    deployment: FromPath[str],
+    service: FromPath[str],
+    data: JSONBody[DataRestoreRequest],
+    deps: Deps,
+    request: Caller,
+    delete_files: DeleteFiles = None,
 ) -> DataRestored:
     """Restore a backup beside the service or in its place.
 
@@ -272,7 +278,7 @@ async def restore_data(
     """
     _check_moment(data.at, data.backup or data.source)
     if not data.is_beside and (record := deps.admission.find_record(deployment.lower())) is not None:
-        await check_restart(deps, record.spec, (service,), {})
+        await check_restart(deps, record.spec, (service,), {}, read_given_up(delete_files))
     if data.source:
         other, _, name = data.source.partition("/")
         if data.is_beside or not other or not name:

@@ -10,6 +10,7 @@ from litestar.params import FromPath, FromQuery
 
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
 from zlayer.data import describe_commands, read_login, require_database
@@ -53,6 +54,7 @@ async def load_dump(
     deps: Deps,
     request: Caller,
     accepts_losses: FromQuery[bool] = True,
+    delete_files: DeleteFiles = None,
 ) -> DumpLoaded:
     """Replace the application's database by a dump (the body), as a restore does. If that fails, nothing changes.
 
@@ -60,7 +62,7 @@ async def load_dump(
     names policies that the service's superuser bypasses. With `accepts_losses=false`, such a dump is refused until
     a restricted role can log in.
     """
-    await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {})
+    await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {}, read_given_up(delete_files))
     log_write(request, "load-dump", deployment, service=service)
     return await deps.data.restores.load(deployment, service, _read_body(request), accepts_exposure=accepts_losses)
 

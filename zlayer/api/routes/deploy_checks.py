@@ -1,6 +1,7 @@
 """What a plan and a deploy have in common: from the request to the spec, secrets and losses that admission gets."""
 
 import asyncio
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -17,7 +18,7 @@ from zlayer.api.auth.authorization import (
     may_store_secrets,
 )
 from zlayer.api.auth.callers import caller_hash
-from zlayer.api.built_sites import check_new_sites
+from zlayer.api.built_sites import check_built_sites
 from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
@@ -68,6 +69,7 @@ async def check_deploy(
     *,
     is_plan: bool,
     strict_upgrades: bool = False,
+    given_up: Sequence[str] = (),
 ) -> CheckedDeploy:
     """Parse and check a request, and resolve its images. `is_plan`: they need not be built or sent yet.
 
@@ -100,7 +102,7 @@ async def check_deploy(
     if not is_plan:
         require_sent(unsent)
     if not is_plan and WRITTEN_DOCKERFILE in data.spec:
-        await check_new_sites(deps, spec, lambda: _parse_text(data, deps).require())
+        warnings += await check_built_sites(deps, spec, lambda: _parse_text(data, deps).require())
     spec, conflicts = await keep_conflicting_files(spec, deps)
     # The server adds the caller, so that no sender can agree for another one
     consents = {
@@ -130,7 +132,8 @@ async def check_deploy(
     await check_returning_values(deps, spec, submission, sent)
     warnings += deps.admission.variable_warnings(spec, submission)
     warnings += await warn_of_former_hosts(deps, spec)
-    losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission) + tuple(conflicts.values())
+    losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission, given_up=given_up)
+    losses += tuple(conflicts.values())
     answered = None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec)
     return CheckedDeploy(
         spec=spec,

@@ -20,6 +20,7 @@ from zlayer.api.auth.authorization import (
 )
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.preconditions import etag, if_match
 from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
@@ -99,6 +100,7 @@ class DeploymentRoutes(Controller):
         limits: Limits,
         request: Caller,
         strict_upgrades: FromQuery[bool] = False,
+        delete_files: DeleteFiles = None,
     ) -> Response[DeploymentDetails]:
         """Deploy a file: 201 for a new revision, 200 if nothing changed.
 
@@ -126,7 +128,15 @@ class DeploymentRoutes(Controller):
         `edits` names the revision whose printed file was edited; 412 if that is not the current one. The new revision
         inherits its environment, previews, origins and note, and the digests and replicas that were not edited.
         """
-        checked = await check_deploy(request, data, deps, limits, is_plan=False, strict_upgrades=strict_upgrades)
+        checked = await check_deploy(
+            request,
+            data,
+            deps,
+            limits,
+            is_plan=False,
+            strict_upgrades=strict_upgrades,
+            given_up=read_given_up(delete_files),
+        )
         deployment, losses, revision = checked.spec, checked.losses, if_match(request)
         author = Author(
             note=data.note, restores=None, by=caller_name(request), traceparent=request.headers.get("traceparent", "")
@@ -256,6 +266,7 @@ class DeploymentRoutes(Controller):
         limits: Limits,
         request: Caller,
         same_image: FromQuery[bool] = False,
+        delete_files: DeleteFiles = None,
     ) -> DeploymentDetails:
         """Replace all replicas as an update would, by a new revision.
 
@@ -267,7 +278,7 @@ class DeploymentRoutes(Controller):
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digests, kept = await choose_restart_images(deps, spec, digests)
-        await check_restart(deps, spec, spec.services, digests)
+        await check_restart(deps, spec, spec.services, digests, read_given_up(delete_files))
         record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
         log_write(request, "restart", record.spec.name, revision=record.revision)
         return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings + kept)

@@ -28,6 +28,7 @@ class Transition(msgspec.Struct, frozen=True, kw_only=True):
     unbuilt: Collection[str] = ()  # services whose images do not exist yet: `ship` asks for a plan before it builds
     is_undo: bool = False
     submission: Submission | None = None  # its secrets can replace replicas, too
+    given_up: Sequence[str] = ()  # paths outside of volumes that the request may delete
 
 
 class Conversion(Loss, frozen=True, kw_only=True):
@@ -41,17 +42,28 @@ async def find_losses(
     unbuilt: Collection[str] = (),
     is_undo: bool = False,
     submission: Submission | None = None,
+    given_up: Sequence[str] = (),
 ) -> tuple[Loss, ...]:
     """Return what making `after` the spec of its deployment loses or exposes. Changes nothing. Raises ConflictError
     for what no confirmation makes possible."""
     before = deps.admission.find_record(after.key)
-    transition = Transition(before=before, after=after, unbuilt=unbuilt, is_undo=is_undo, submission=submission)
+    transition = Transition(
+        before=before, after=after, unbuilt=unbuilt, is_undo=is_undo, submission=submission, given_up=given_up
+    )
     return tuple([loss for find in _FINDERS for loss in await find(deps, transition)])
 
 
-async def check_restart(deps: ServerDeps, spec: Deployment, names: Collection[str], digests: Mapping[str, str]) -> None:
+async def check_restart(
+    deps: ServerDeps,
+    spec: Deployment,
+    names: Collection[str],
+    digests: Mapping[str, str],
+    given_up: Sequence[str] = (),
+    *,
+    is_stop: bool = False,
+) -> None:
     """Raise ConflictError if one of these services is a database that would restart without its rows, or has
-    `disposable` and other data outside its volumes."""
+    `disposable` and other data outside its volumes than the paths in `given_up`."""
     replace, folders = msgspec.structs.replace, deps.data.folder_losses
     services = {
         name: replace(
@@ -62,18 +74,18 @@ async def check_restart(deps: ServerDeps, spec: Deployment, names: Collection[st
     }
     if folders is not None and (losses := await folders.find(spec, replace(spec, services=services))):
         raise ConflictError(losses[0].what, fix=f"{losses[0].fix}; then deploy the file")
-    await _check_files_of_restart(deps, spec, names)
+    _refuse_deleted_files(await _find_files_of_restart(deps, spec, names, given_up), is_stop=is_stop)
 
 
-async def check_new_secret(deps: ServerDeps, secret: str) -> None:
+async def check_new_secret(deps: ServerDeps, secret: str, given_up: Sequence[str] = ()) -> None:
     """Raise FilesNotKeptError if the revision for a secret's new value would delete data outside of volumes."""
     users = (user for view in await deps.secrets.list() if view.name == secret for user in view.used_by)
+    losses: list[Loss] = []
     for key in sorted({user.partition("/")[0].lower() for user in users}):
         if (record := deps.admission.find_record(key)) is not None:
-            services = record.spec.services.values()
-            await _check_files_of_restart(
-                deps, record.spec, [one.name for one in services if _restarts_for(one, secret)]
-            )
+            names = [one.name for one in record.spec.services.values() if _restarts_for(one, secret)]
+            losses += await _find_files_of_restart(deps, record.spec, names, given_up)
+    _refuse_deleted_files(losses)
 
 
 def _restarts_for(service: Service, secret: str) -> bool:
@@ -82,10 +94,13 @@ def _restarts_for(service: Service, secret: str) -> bool:
     return secret in service.secrets and fingerprint(renewed) != fingerprint(service)
 
 
-async def _check_files_of_restart(deps: ServerDeps, spec: Deployment, names: Collection[str]) -> None:
+async def _find_files_of_restart(
+    deps: ServerDeps, spec: Deployment, names: Collection[str], given_up: Sequence[str]
+) -> Sequence[Loss]:
     guarded = [name for name, service in spec.services.items() if name in names and service.disposable is not None]
-    if guarded and not spec.branch:
-        _refuse_deleted_files(await FileCheck(deps, spec, spec, (), only_warns=False).find_in_restart(guarded))
+    if not guarded or spec.branch:
+        return ()
+    return await FileCheck(deps, spec, spec, (), only_warns=False, given_up=given_up).find_in_restart(guarded)
 
 
 def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrades_data: bool, is_undo: bool) -> None:
@@ -152,9 +167,9 @@ def _list_risks(losses: Sequence[Loss]) -> tuple[FilesAtRisk, ...]:
     return tuple(loss.risk for loss in losses if isinstance(loss, DeletedFiles) and loss.risk is not None)
 
 
-def _refuse_deleted_files(losses: Sequence[Loss]) -> None:
+def _refuse_deleted_files(losses: Sequence[Loss], *, is_stop: bool = False) -> None:
     if refused := [risk for risk in _list_risks(losses) if risk.is_refused]:
-        raise refuse_deletion(refused)
+        raise refuse_deletion(refused, is_stop=is_stop)
 
 
 async def _find_deleted_files(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
@@ -162,7 +177,14 @@ async def _find_deleted_files(deps: ServerDeps, transition: Transition) -> Seque
     if transition.before is None:
         return ()
     only_warns = transition.is_undo or bool(transition.after.branch)
-    check = FileCheck(deps, transition.before.spec, transition.after, transition.unbuilt, only_warns=only_warns)
+    check = FileCheck(
+        deps,
+        transition.before.spec,
+        transition.after,
+        transition.unbuilt,
+        only_warns=only_warns,
+        given_up=transition.given_up,
+    )
     return await check.find(transition.submission)
 
 

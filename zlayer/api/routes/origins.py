@@ -1,7 +1,8 @@
 """Routes that tell a sender what the server keeps of a project's sources. None returns a secret or a file's content."""
 
 import asyncio
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,16 +12,23 @@ from litestar.params import FromPath, FromQuery
 
 from zlayer.api.auth.authorization import check_may_deploy, may_store_secrets
 from zlayer.api.auth.callers import caller_hash
-from zlayer.api.deps import Deps
+from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
-from zlayer.errors import NotFoundError
+from zlayer.data.node_calls import measure_volume
+from zlayer.errors import NotFoundError, ZlayerError
+from zlayer.link.work import ListVolumeFiles
 from zlayer.model.deployment import SENT_PATH, Deployment, environment_deployment
+from zlayer.model.ids import NodeId
 from zlayer.model.origins import OriginsView, SentLayer
 from zlayer.model.previews import preview_deployment, preview_name
+from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, describe_mounts
+from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.volumes.sent_files import walk_sent
 from zlayer.node.images import ImageEntry
 from zlayer.spec import dump_short
+from zlayer.spec.reference import BUILT_REGISTRY
 
+ASK_S = 20.0  # for the content of one volume
 _SENDERS = {"role": "deployer", "scope": "own", "previews": True}
 
 
@@ -45,6 +53,36 @@ async def get_origins(
     return msgspec.structs.replace(
         view, spec=text, may_store_secrets=may_store_secrets(request), caller=caller_hash(request)
     )
+
+
+@get("/api/v1/deployments/{name:str}/mounted-volumes", tags=["Deployments"], responses=problems(400), opt=_SENDERS)
+async def list_mounted_volumes(name: FromPath[str], deps: Deps, request: Request[Any, Any, Any]) -> MountedVolumes:
+    """List the existing named volumes that a deployment mounts, or mounted before it was deleted. It need not exist."""
+    spec = deps.admission.find_last_spec(name.lower())
+    check_may_deploy(request, spec or Deployment(name=name))
+    if spec is None:
+        return MountedVolumes()
+    mounted, places = describe_mounts(spec, BUILT_REGISTRY), deps.admission.locate_volumes(spec.key)
+    lacking = (view.name.split("/") for view in deps.data.volumes.list() if view.missing is not None)
+    missing = {key[1] for key in lacking if key[0] == spec.key}
+    awaited = [volume for volume in mounted.volumes if volume.name in missing]  # a restore brings their files
+    placed = {key[1] for key in places} - missing
+    present = await asyncio.gather(*(_add_content(one, places, deps) for one in mounted.volumes if one.name in placed))
+    return msgspec.structs.replace(mounted, volumes=(*present, *awaited))
+
+
+async def _add_content(volume: MountedVolume, places: Mapping[VolumeKey, NodeId], deps: ServerDeps) -> MountedVolume:
+    """Return the volume unchanged if a node does not answer."""
+    nodes, has_files, names = deps.data.parts.nodes, False, set[str]()
+    with contextlib.suppress(ZlayerError, OSError, TimeoutError):
+        async with asyncio.timeout(ASK_S):
+            for key, node in places.items():
+                if key[1] == volume.name and not (await measure_volume(nodes, node, key)).is_empty:
+                    has_files = True
+                    listed = await nodes.ask(node, ListVolumeFiles(volume=key))
+                    names.update(listed)
+        return msgspec.structs.replace(volume, has_files=has_files, files=tuple(sorted(names)))
+    return volume
 
 
 @get("/api/v1/deployments/{name:str}/sent-files", tags=["Deployments"], responses=problems(400, 404), opt=_SENDERS)

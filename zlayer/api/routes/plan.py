@@ -7,6 +7,7 @@ from litestar import Request, post
 from litestar.params import JSONBody
 
 from zlayer.api.deps import Deps, Limits
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.deploy_checks import check_deploy
@@ -23,13 +24,17 @@ from zlayer.model.plan import PlanView
     opt={"role": "deployer", "scope": "own", "previews": True},
 )
 async def make_plan(
-    data: JSONBody[DeployRequest], deps: Deps, limits: Limits, request: Request[Any, Any, Any]
+    data: JSONBody[DeployRequest],
+    deps: Deps,
+    limits: Limits,
+    request: Request[Any, Any, Any],
+    delete_files: DeleteFiles = None,
 ) -> PlanView:
     """Preview what deploying a file would change, for each field and replica.
 
     Invalid files are refused for the same reasons as in a deploy.
     """
-    checked = await check_deploy(request, data, deps, limits, is_plan=True)
+    checked = await check_deploy(request, data, deps, limits, is_plan=True, given_up=read_given_up(delete_files))
     losses, promotion = checked.losses, checked.promotion
     plan = await deps.admission.preview(checked.spec, if_revision=if_match(request), submission=checked.submission)
     upgrades = (loss.what for loss in losses if is_upgrade(loss))

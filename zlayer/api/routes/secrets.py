@@ -9,6 +9,7 @@ from litestar.params import FromPath, JSONBody
 
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, ServerDeps
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_new_secret
 from zlayer.errors import NotFoundError
@@ -34,7 +35,12 @@ class SecretRoutes(Controller):
 
     @put("/{name:path}", status_code=200, responses={201: _CHANGED, **problems(400, 404, 409, 413)})
     async def put_secret(
-        self, name: FromPath[str], data: JSONBody[SecretRequest], deps: Deps, request: Caller
+        self,
+        name: FromPath[str],
+        data: JSONBody[SecretRequest],
+        deps: Deps,
+        request: Caller,
+        delete_files: DeleteFiles = None,
     ) -> Response[SecretView]:
         """Create a secret, change its value, or change which deployments may use it.
 
@@ -45,7 +51,7 @@ class SecretRoutes(Controller):
 
         async def check(secret: str, value: bytes) -> None:
             await deps.data.passwords.check(secret, value)
-            await check_new_secret(deps, secret)
+            await check_new_secret(deps, secret, read_given_up(delete_files))
 
         view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, check)
         log_write(request, "put-secret", "", secret=view.name, version=view.version, may_use=view.may_use)

@@ -12,6 +12,7 @@ from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter
 
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps, container_ref
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.image_digests import resolve_current_images
@@ -78,14 +79,19 @@ class ServiceRoutes(Controller):
         data: JSONBody[ScaleRequest],
         deps: Deps,
         request: Caller,
+        delete_files: DeleteFiles = None,
+        checks_all: FromQuery[bool] = False,
     ) -> ServiceDetails:
         """Set the number of replicas. For a service with a fixed scale, this lasts until the next deploy.
 
-        409 for more than 0 while a volume of the service lacks its data.
+        409 for more than 0 while a volume of the service lacks its data. 409 `files-not-kept` for 0 if the replicas
+        have data outside of volumes; with `checks_all`, also if those of the deployment's other services have.
         """
         revision = if_match(request)
         if data.replicas == 0:
-            await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {})
+            spec = deps.deployments.record(deployment).spec
+            checked = [one.name for one in spec.services.values() if not has_runs(one)] if checks_all else [service]
+            await check_restart(deps, spec, checked, {}, read_given_up(delete_files), is_stop=True)
         elif waits_for_data(deps.deployments.service(deployment, service).scale):
             await deps.data.restores.missing.update(deployment)  # its files may have been copied by hand
         await deps.admission.scale(deployment, service, data.replicas, data.reason, if_revision=revision)
@@ -130,6 +136,7 @@ class ServiceRoutes(Controller):
         limits: Limits,
         request: Caller,
         same_image: FromQuery[bool] = False,
+        delete_files: DeleteFiles = None,
     ) -> ServiceDetails:
         """Replace all replicas as an update would, by a new revision.
 
@@ -144,7 +151,7 @@ class ServiceRoutes(Controller):
             digests, warnings = await choose_restart_images(deps, alone, digests)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digest = digests.get(service, "")
-        await check_restart(deps, spec, (service,), digests)
+        await check_restart(deps, spec, (service,), digests, read_given_up(delete_files))
         await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)
         details = deps.deployments.service(deployment, service)
         log_write(request, "restart", details.deployment, service=service, revision=details.revision)

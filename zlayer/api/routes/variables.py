@@ -13,6 +13,7 @@ from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.former_values import has_value, hash_former_values, is_running
+from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.outer_values import with_outer_values
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import check_restart
@@ -51,7 +52,7 @@ async def list_variables(
 
 @post(_PATH, status_code=200, tags=["Secrets"], responses=problems(400, 404, 409, 413, 422), opt={"role": "operator"})
 async def change_variables(
-    name: FromPath[str], data: JSONBody[VariablesRequest], deps: Deps, request: Caller
+    name: FromPath[str], data: JSONBody[VariablesRequest], deps: Deps, request: Caller, delete_files: DeleteFiles = None
 ) -> VariablesResult:
     """Set and remove stored variables. All changes make one revision of each deployment that gets them.
 
@@ -72,7 +73,7 @@ async def change_variables(
         secrets = [secret for found in staged.values() for secret in found]
         removed = [variable for variable in staged if variable in data.remove]
         stored = [variable for variable in staged if variable not in data.remove]
-        await _check_restarts(deps, state, secrets, stored)
+        await _check_restarts(deps, state, secrets, stored, read_given_up(delete_files))
         log_write(request, "change-variables", state.owner.grantee, set=stored, removed=removed)
         try:
             revisions = await _store(deps, request, state, secrets, stored, _describe_change(stored, removed))
@@ -132,7 +133,11 @@ async def _stage_secret(
 
 
 async def _check_restarts(
-    deps: ServerDeps, state: VariableState, staged: Sequence[StagedSecret], names: Collection[str]
+    deps: ServerDeps,
+    state: VariableState,
+    staged: Sequence[StagedSecret],
+    names: Collection[str],
+    given_up: Sequence[str],
 ) -> None:
     """Raise if new containers would lose data that the present ones have outside of volumes."""
     secrets = {**state.secrets, **{secret.after.name: secret.after for secret in staged}}
@@ -142,7 +147,7 @@ async def _check_restarts(
         after = with_versions(with_variables(spec, secrets, context), secrets)
         changed = list_changed_services(spec, after)
         replaced = [name for name in changed if fingerprint(after.services[name]) != fingerprint(spec.services[name])]
-        await check_restart(deps, spec, replaced, {})
+        await check_restart(deps, spec, replaced, {}, given_up)
 
 
 async def _store(

@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from zlayer.cli.app.progress import continues_after_interrupt
+from zlayer.cli.deleted_files import ask_on_refusal, list_given_up
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.deploy import find_missing_confirmation, submit
@@ -57,9 +58,15 @@ class Consent:
 
         def send() -> DeploymentDetails:
             confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
-            return submit(self._client, confirmed, if_revision=self.revision, strict_upgrades=self._dialog.yes)
+            return submit(
+                self._client,
+                confirmed,
+                if_revision=self.revision,
+                strict_upgrades=self._dialog.yes,
+                delete_files=list_given_up(),
+            )
 
-        return self._send(send)
+        return ask_on_refusal(lambda: self._send(send))
 
     def undo(self, deployment: str, to: int, if_revision: int | None) -> DeploymentDetails:
         """Deploy an earlier revision again."""

@@ -18,13 +18,14 @@ from zlayer.cli.app.plan import PLAN_FORMAT, show_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect, read_response
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
 from zlayer.cli.public_address import list_table_addresses, public_address
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.reading import read_file
-from zlayer.client.api_client import ApiClient, service_path
+from zlayer.client.api_client import ApiClient, deployment_path, service_path
 from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
@@ -36,6 +37,7 @@ from zlayer.model.why import WhyView
 
 LOG_LINES = 20
 WHY_S = 5.0
+CRASH_LOG_S = 600
 MAX_EVENTS = 1000
 # Kinds of events
 SERVER_ERRORS = ("server-error", "site-error")
@@ -58,6 +60,7 @@ print_error_line = partial(click.echo, err=True)
 @PLAN_FORMAT
 @YES
 @ALLOW_MACHINE
+@DELETE_FILES
 def deploy(
     file: Path,
     environment: str,
@@ -148,12 +151,37 @@ def follow_deploy(
             if report is not None:
                 report.check(state)
             deadline = None if timeout_s is None else started_at + timeout_s
-            wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
+            try:
+                wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
+            except DeployFailedError:
+                _print_late_crashes(client, state)
+                raise
             warn_of_dns_records(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
         if report is not None:
             report.finish(state)
         else:
             _print_result(client, accepted, state, started_at)
+
+
+def _print_late_crashes(client: ApiClient, ready: DeploymentProgress) -> None:
+    """Print the logs of the replicas that have exited since all were `ready`. They may already run again."""
+    name = ready.deployment.name
+    before = {replica.allocation: replica.restarts for service in ready.services for replica in service.instances}
+
+    def has_crashed(replica: ReplicaView) -> bool:
+        has_restarted = replica.restarts > before.get(replica.allocation, replica.restarts)
+        is_expected = replica.is_leaving or replica.is_completed
+        return _has_exited(replica) and not is_expected and (has_restarted or replica.phase == "stopped")
+
+    with contextlib.suppress(ZlayerError):  # the caller reports the failed deploy
+        for service in client.get(deployment_path(name, "/status"), DeploymentProgress).services:
+            crashed = next(filter(has_crashed, service.instances), None)
+            if crashed is None or service.rtype != "service":
+                continue
+            print_error_line(f"{slashed_name(crashed.name)}: {crashed.exit_reason}")
+            query = {"allocation": crashed.allocation, "since_s": str(CRASH_LOG_S)}  # includes earlier attempts
+            _print_log_end(client, service_path(name, service.name, "/logs"), query, print_error_line)
+            _print_error(client, crashed, print_error_line)
 
 
 def _print_result(client: ApiClient, accepted: DeploymentDetails, state: DeploymentProgress, started_at: float) -> None:
@@ -289,17 +317,8 @@ class _CrashLogs:
                 self.shown[service.name] = crashed.exit_reason
                 self._print_line(f"{slashed_name(crashed.name)}: {crashed.exit_reason}")
                 _print_log(self._client, state.deployment.name, crashed, self._print_line)
-                self._print_error(crashed)
+                _print_error(self._client, crashed, self._print_line)
                 self._explain_wait(state, service)
-
-    def _print_error(self, replica: ReplicaView) -> None:
-        """Print the exception or fatal error in the replica's log, which a long traceback may hide."""
-        target = slashed_name(replica.name)
-        with contextlib.suppress(ZlayerError):  # the log is shown already
-            raw = self._client.raw("GET", "/api/v1/why", query={"target": target}, timeout_s=WHY_S)
-            view = read_response(raw, WhyView)
-            if view.error_line and view.allocation == replica.allocation:
-                self._print_line(printable(f"  error: {view.error_line}"))
 
     def _explain_wait(self, state: DeploymentProgress, service: ServiceDetails) -> None:
         """Say once that the deploy continues. Without an earlier revision, only its deadline ends it."""
@@ -352,6 +371,15 @@ class _JobLogs:
 def _has_exited(replica: ReplicaView) -> bool:
     """Return whether the replica's process has exited, or an init step, which writes to the same log, has failed."""
     return replica.exit_code is not None or replica.exit_reason.startswith(INIT_STEP)
+
+
+def _print_error(client: ApiClient, replica: ReplicaView, print_line: Callable[[str], None]) -> None:
+    """Print the exception or fatal error in the replica's log, which a long traceback may hide."""
+    with contextlib.suppress(ZlayerError):  # the log is shown already
+        raw = client.raw("GET", "/api/v1/why", query={"target": slashed_name(replica.name)}, timeout_s=WHY_S)
+        view = read_response(raw, WhyView)
+        if view.error_line and view.allocation == replica.allocation:
+            print_line(printable(f"  error: {view.error_line}"))
 
 
 def _print_log(client: ApiClient, deployment: str, replica: ReplicaView, print_line: Callable[[str], None]) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Iterator
 
+from zlayer.cli.deleted_files import send_guarded
 from zlayer.cli.spec.source_lines import echo_mistakes
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import DeployRequest
@@ -12,7 +13,7 @@ from zlayer.model.plan import PlanView
 def request_plan(client: ApiClient, request: DeployRequest, *, is_quiet: bool = False) -> PlanView:
     """Return what the node would do. Prints all mistakes of an invalid file, and raises ApiError."""
     with print_mistakes(request, is_quiet=is_quiet):
-        return client.send("POST", "/api/v1/plan", request, PlanView)
+        return send_guarded("/api/v1/plan", lambda to: client.send("POST", to, request, PlanView))
 
 
 @contextlib.contextmanager

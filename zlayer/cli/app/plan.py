@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.exit import CHANGES, FAILED
 from zlayer.cli.output import printable, slashed_name
 from zlayer.cli.parameters import environment_option
@@ -38,6 +39,7 @@ PLAN_FORMAT = click.option(
 @click.option("-f", "--file", "_", is_flag=True, hidden=True, expose_value=False)  # typed before FILE out of habit
 @environment_option
 @PLAN_FORMAT
+@DELETE_FILES
 def plan(file: Path, environment: str, output: str) -> int:
     """Show what deploying FILE (`-`: standard input) would do now, field by field and replica by replica.
 

@@ -7,6 +7,7 @@ import click
 from zlayer.cli.app.deploy import wait_for_revision
 from zlayer.cli.app.plan import short_digests
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION
 from zlayer.client.api_client import ApiClient, deployment_path, service_path
 from zlayer.client.deploy import wait_for_verdict
@@ -40,6 +41,7 @@ def print_changed_images(client: ApiClient, deployment: str, revision: int) -> N
 @click.option("--if-revision", type=click.IntRange(0), default=None, help="Only when the deployment is at this one.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the new ones are ready.")
 @click.option("--timeout", type=DURATION, help="Exit 124 when not ready by then. [until it is ready or has failed]")
+@DELETE_FILES
 def restart(service: Target, same_image: bool, if_revision: int | None, wait: bool, timeout: float | None) -> None:
     """Replace the replicas of a service, or of all services of a deployment, as an update would: by default no request
     is lost.
@@ -57,12 +59,12 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
     client = connect()
     if service.service:
         path = service_path(service.deployment, service.service, restart_action(same_image=same_image))
-        restarted = client.send("POST", path, {}, ServiceDetails, if_match=if_revision)
+        restarted = send_guarded(path, lambda to: client.send("POST", to, {}, ServiceDetails, if_match=if_revision))
         deployment, revision, warnings = restarted.deployment, restarted.revision, restarted.warnings
         name = f"{restarted.deployment}/{restarted.name}"
     else:
         path = deployment_path(service.deployment, restart_action(same_image=same_image))
-        accepted = client.send("POST", path, {}, DeploymentDetails, if_match=if_revision)
+        accepted = send_guarded(path, lambda to: client.send("POST", to, {}, DeploymentDetails, if_match=if_revision))
         deployment, revision, name, warnings = accepted.name, accepted.revision, accepted.name, accepted.warnings
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)

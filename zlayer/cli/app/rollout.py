@@ -12,6 +12,7 @@ from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.app.restart import SAME_IMAGE, print_changed_images, restart_action
 from zlayer.cli.connection import connect, read_response
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
@@ -217,6 +218,7 @@ def undo(
 @SAME_IMAGE
 @WAIT
 @TIMEOUT
+@DELETE_FILES
 def restart(target: str, same_image: bool, wait: bool, timeout: float | None) -> None:
     """Replace the replicas of a service, or of each service, as an update would: by default no request is lost.
 
@@ -230,12 +232,12 @@ def restart(target: str, same_image: bool, wait: bool, timeout: float | None) ->
     client = connect()
     if "/" in target:
         service = SERVICE.convert(target, None, click.get_current_context())
-        action = restart_action(same_image=same_image)
-        client.send("POST", service_path(service.deployment, service.service, action), {}, ServiceDetails)
+        path = service_path(service.deployment, service.service, restart_action(same_image=same_image))
+        send_guarded(path, lambda to: client.send("POST", to, {}, ServiceDetails))
         accepted = client.get(deployment_path(service.deployment), DeploymentDetails)
     else:
-        action = restart_action(same_image=same_image)
-        accepted = client.send("POST", deployment_path(target, action), {}, DeploymentDetails)
+        path = deployment_path(target, restart_action(same_image=same_image))
+        accepted = send_guarded(path, lambda to: client.send("POST", to, {}, DeploymentDetails))
     print_changed_images(client, accepted.name, accepted.revision)
     if wait:
         follow_deploy(client, accepted, timeout_s=timeout)

@@ -6,6 +6,7 @@ import click
 
 from zlayer.cli.app.wait import wait_for_service
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.parameters import DURATION, TargetType
 from zlayer.client.api_client import service_path
 from zlayer.client.target import Target
@@ -30,6 +31,7 @@ class _ServiceType(TargetType):
 @click.option("--if-revision", type=click.IntRange(0), default=None, help="Only when the deployment is at this one.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until they are ready.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Exit 124 when not there by then.")
+@DELETE_FILES
 def scale(service: Target, replicas: int, if_revision: int | None, wait: bool, timeout: float) -> None:
     """Set how many REPLICAS a service has.
 
@@ -62,8 +64,11 @@ def _list_leaving(service: Target) -> list[str]:
     return [replica.allocation for replica in details.instances if replica.is_leaving]
 
 
-def request_scale(service: Target, replicas: int, reason: str, *, if_revision: int | None = None) -> ServiceDetails:
-    """Set how many replicas a service should have."""
-    path = service_path(service.deployment, service.service, "/scale")
+def request_scale(
+    service: Target, replicas: int, reason: str, *, if_revision: int | None = None, checks_all: bool = False
+) -> ServiceDetails:
+    """Set how many replicas a service should have. `checks_all`: the deployment's other services stop next, so the
+    server also refuses for their files."""
+    path = service_path(service.deployment, service.service, "/scale?checks_all=true" if checks_all else "/scale")
     request = ScaleRequest(replicas=replicas, reason=reason)
-    return connect().send("POST", path, request, ServiceDetails, if_match=if_revision)
+    return send_guarded(path, lambda to: connect().send("POST", to, request, ServiceDetails, if_match=if_revision))

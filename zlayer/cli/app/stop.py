@@ -11,6 +11,7 @@ from zlayer.cli.app.scale import request_scale
 from zlayer.cli.app.wait import wait_for_service
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.families import see_also
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION, SERVICE, TextType
 from zlayer.client.api_client import ApiError, deployment_path, service_path
@@ -26,6 +27,7 @@ TARGETS_S = 600.0  # before a start without data, the server searches the target
 @click.option("-s", "--service", "part", metavar="NAME", help="One service of the deployment.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the last one has exited.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Exit 124 when not there by then.")
+@DELETE_FILES
 def stop(service: str, part: str | None, wait: bool, timeout: float) -> None:
     """Drain and stop all replicas of a service, or of all services of a deployment.
 
@@ -38,7 +40,9 @@ def stop(service: str, part: str | None, wait: bool, timeout: float) -> None:
     """
     name = service if part is None else f"{service}/{part}"
     services = [SERVICE.convert(name, None, None)] if "/" in name or "." in name else _running_services(name)
-    for target in _dependents_first(services):
+    first, *others = _dependents_first(services)
+    request_scale(first, 0, "zlayer stop", checks_all=bool(others))  # a refusal leaves all services running
+    for target in others:
         request_scale(target, 0, "zlayer stop")
     _report(services, "is stopped" if wait else "is stopping", timeout if wait else None)
 

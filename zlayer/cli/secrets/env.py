@@ -11,6 +11,7 @@ import click
 from zlayer.base.files import decode_text
 from zlayer.base.redact import is_secret_name
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, names_of, output_option, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, environment_option
@@ -74,6 +75,7 @@ def list_variables(deployment: str, environment: str, output: str) -> None:
     "`ship` has built]",
 )
 @environment_option
+@DELETE_FILES
 def set_variables(
     deployment: str, variables: tuple[str, ...], from_file: Path | None, services: tuple[str, ...], environment: str
 ) -> None:
@@ -117,6 +119,7 @@ def set_variables(
 @click.argument("deployment", type=DEPLOYMENT)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @environment_option
+@DELETE_FILES
 def remove_variables(deployment: str, names: tuple[str, ...], environment: str) -> None:
     """Remove stored variables, and wait until the services run without them. `zlayer rollout undo` returns them.
 

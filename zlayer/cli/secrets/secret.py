@@ -9,6 +9,7 @@ import click
 
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
 from zlayer.cli.secrets.secret_input import PATH, read_bytes, read_value
@@ -52,6 +53,7 @@ def value_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--grant", multiple=True, metavar="DEPLOYMENT", help="Let this deployment use the secret; may be repeated."
 )
+@DELETE_FILES
 @click.pass_context
 def set_secret(
     ctx: click.Context, name: str, from_file: Path | None, is_random: bool, raw: bool, grant: tuple[str, ...]
@@ -72,6 +74,7 @@ def set_secret(
 @secret.command("import")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True, path_type=Path))
 @click.option("--grant", multiple=True, metavar="DEPLOYMENT", help="Let this deployment use them; may be repeated.")
+@DELETE_FILES
 def import_secrets(file: Path, grant: tuple[str, ...]) -> None:
     """Store the secrets in FILE, which has lines NAME=VALUE as a `.env` file; -: from standard input.
 
@@ -99,6 +102,7 @@ def import_file(file: Path, grant: tuple[str, ...]) -> None:
 @secret.command(context_settings={"allow_extra_args": True})
 @click.argument("name")
 @value_options
+@DELETE_FILES
 @click.pass_context
 def rotate(ctx: click.Context, name: str, from_file: Path | None, is_random: bool, raw: bool) -> None:
     """Change the value of the existing secret NAME, and update the services that use it.
@@ -203,7 +207,7 @@ def _warn_of_previews(view: SecretView) -> None:
 
 def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
     body = SecretRequest(text=value.text, data=value.data, grant=grant)
-    view = connect().send("PUT", _path(name), body, SecretView)
+    view = send_guarded(_path(name), lambda to: connect().send("PUT", to, body, SecretView))
     text = f"{view.name}: version {view.version}, for {_format_users(view.may_use)}"
     if not view.is_changed:
         text += "; it has this value already"

@@ -5,6 +5,7 @@ from urllib.parse import urlencode
 
 import click
 
+from zlayer.cli.deleted_files import send_guarded
 from zlayer.cli.output import printable
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.responses import decode_response
@@ -36,7 +37,8 @@ def list_variables(client: ApiClient, deployment: str, environment: str = "") ->
 
 def send_variables(client: ApiClient, deployment: str, request: VariablesRequest) -> VariablesResult:
     """Change variables, and print the server's warnings. Raises ApiError."""
-    result = client.send("POST", deployment_path(deployment, "/variables"), request, VariablesResult)
+    path = deployment_path(deployment, "/variables")
+    result = send_guarded(path, lambda to: client.send("POST", to, request, VariablesResult))
     for warning in result.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     return result

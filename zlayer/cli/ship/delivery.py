@@ -18,7 +18,7 @@ from zlayer.cli.app.deploy_request import print_mistakes, request_plan
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
-from zlayer.cli.ship.files_at_risk import stop_for_files
+from zlayer.cli.ship.files_at_risk import OfferToKeep, settle_files
 from zlayer.cli.ship.git_note import git_note, is_behind, name_project
 from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.cli.ship.older_servers import SeparateSecrets
@@ -118,7 +118,7 @@ class Delivery:
             self._print_summary(plan)
         return replace(plan, fields=()) if self._has_passwords else plan
 
-    def deploy(self, *, upgrades_data: bool = False) -> DeploymentDetails:
+    def deploy(self, *, upgrades_data: bool = False, offer_to_keep: OfferToKeep = lambda _: None) -> DeploymentDetails:
         """Take all steps, and return when the server has accepted the revision."""
         self._confirm_contexts()
         consent, plan, printed = Consent(self._client, self._dialog), None, list[str]()
@@ -126,7 +126,7 @@ class Delivery:
             if self._is_project or self._dialog.can_ask:
                 plan = self.plan()
                 self._confirm_project(plan)
-                printed = self._review_files(plan)
+                plan, printed = self._review_files(plan, offer_to_keep)
                 consent.review(plan, name_secrets(plan, self.source, "changed"))
                 # Only what the plan has shown is stored, also if another value has changed by the end of the build
                 shown = {name: self._secrets[name] for name, change in plan.secrets.items() if change != "superseded"}
@@ -284,14 +284,16 @@ class Delivery:
         if self._separate is not None:
             self._dialog.say("passwords are not compared")
 
-    def _review_files(self, plan: PlanView) -> list[str]:
-        """Stop or warn before a build if the deploy deletes data outside of volumes. Return the printed warnings."""
+    def _review_files(self, plan: PlanView, offer_to_keep: OfferToKeep) -> tuple[PlanView, list[str]]:
+        """Ask, stop or warn before a build if the deploy deletes data outside of volumes. Return the plan without the
+        files that the user has given up, and the printed warnings."""
         if not self._dialog.is_quiet:  # a Python program gets the server's own refusal later
-            stop_for_files(plan, {name: build.file or "" for name, build in self._builds.items()}, self._dialog)
+            dockerfiles = {name: build.file or "" for name, build in self._builds.items()}
+            plan = settle_files(plan, dockerfiles, self._dialog, offer_to_keep)
         warnings = [f"{risk.what}; {risk.fix}" for risk in plan.files] if self._builds else []
         for warning in warnings:
             self._dialog.say(f"warning: {warning}")
-        return warnings
+        return plan, warnings
 
     def _confirm_contexts(self) -> None:
         if not self._contexts:

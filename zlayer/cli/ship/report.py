@@ -66,6 +66,8 @@ class ShipReport:
     def check(self, state: DeploymentProgress) -> None:
         """Wait for the certificates, and request the URLs of new sites."""
         self._took_s = time.monotonic() - self._started_at
+        if self._look is not None:
+            self._look.advice = ""  # the app was only slow
         wait_for_certificates(self._client, self._accepted.name)
         warn_of_certificates(self._client, self._accepted.name, is_awaited=True)
         new_sites = [service for service in state.services if service.name not in self._unchecked]

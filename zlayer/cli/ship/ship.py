@@ -3,7 +3,7 @@
 import shlex
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
@@ -17,13 +17,13 @@ from zlayer.cli.app.consent import ALLOW_MACHINE, YES
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import show_plan
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.deployed import has_image
 from zlayer.cli.ship.deployment_file import CorrectedError, Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.files_at_risk import RefusedFilesError
 from zlayer.cli.ship.git_note import git_branch
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.kinds.kind import Reading
@@ -33,10 +33,11 @@ from zlayer.cli.ship.report import ShipReport
 from zlayer.cli.spec.convert_steps import describe_rights, first_steps
 from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
-from zlayer.errors import BuildFailedError, InvalidError
+from zlayer.errors import BuildFailedError, DeployFailedError, InvalidError, TimedOutError
 from zlayer.model.api import DeploymentDetails
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.previews import PREVIEW
+from zlayer.model.storage.data_files import FilesAtRisk
 from zlayer.spec.reference import BUILT_REGISTRY
 from zlayer.spec.translate import WEB_PORTS
 
@@ -96,8 +97,16 @@ class _ShipCommand(click.Command):
     help="Only show what would be built and changed.",
 )
 @click.option("--detach", is_flag=True, help="Do not wait until it is ready; print name and revision.")
+@click.option(
+    "--leave-volume",
+    "left_volumes",
+    multiple=True,
+    metavar="NAME",
+    help="Let a newly written zlayer.yaml lack this volume of the deployment, whose files stay; may be repeated.",
+)
 @YES
 @ALLOW_MACHINE
+@DELETE_FILES
 def ship(
     file: Path | None,
     environment: str,
@@ -108,6 +117,7 @@ def ship(
     builder: str,
     dry_run: bool,
     detach: bool,
+    left_volumes: tuple[str, ...],
     yes: bool,
     allow_machine: bool,
 ) -> int:
@@ -150,6 +160,10 @@ def ship(
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
+    if source.made_from is not None and not source.compose_files:  # a compose file states its volumes itself
+        from zlayer.cli.ship.volumes.kept_volumes import keep_volumes, read_mounted  # slow to import
+
+        source = keep_volumes(source, read_mounted(client, source.parse().name), left_volumes, dialog)
     name = source.parse().name
     deliver = partial(Delivery, client, dialog=dialog, build=builds.build_and_send, images_from=images_from)
     if dry_run:
@@ -192,13 +206,13 @@ def ship(
 
 def _deploy(delivery: Delivery, dialog: Dialog) -> DeploymentDetails:
     """Raises CorrectedError if the user has agreed to keep the files that the deploy would delete."""
-    try:
-        return delivery.deploy()
-    except RefusedFilesError as refusal:
+
+    def offer(risks: Sequence[FilesAtRisk]) -> None:
         from zlayer.cli.ship.looks.corrections import offer_to_keep  # slow to import
 
-        offer_to_keep(delivery.source, refusal.risks, dialog)
-        raise
+        offer_to_keep(delivery.source, risks, dialog)
+
+    return delivery.deploy(offer_to_keep=offer)
 
 
 def _choose_look(
@@ -225,7 +239,12 @@ def _report(
     else:
         without_page = delivery.sites.without_page if delivery.sites is not None else set()
         report = ShipReport(client, accepted, delivery.submitted_at, without_page, look)
-        follow_deploy(client, accepted, report=report)
+        try:
+            follow_deploy(client, accepted, report=report)
+        except (DeployFailedError, TimedOutError) as failure:
+            if look is not None and look.advice:
+                failure.fix = f"{look.advice}. Otherwise: {failure.fix}"
+            raise
 
 
 def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:

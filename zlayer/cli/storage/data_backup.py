@@ -14,6 +14,7 @@ import click
 from zlayer.base.units import format_size
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect, read_response
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.families import see_also
 from zlayer.cli.output import Rows, format_age, format_local_time, print_response, printable
 from zlayer.cli.storage.continuous import (
@@ -147,6 +148,7 @@ def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
 )
 @click.option("--all", "is_all", is_flag=True, help="Every service whose data was on a lost server or a removed node.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
+@DELETE_FILES
 def restore(
     name: str | None,
     at: str,
@@ -237,8 +239,12 @@ def restore(
         overwrites_folders=overwrite_folders,
         source=source,
     )
-    with contextlib.nullcontext() if beside else continuing(name):
-        restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
+
+    def send(path: str) -> bytes:
+        with contextlib.nullcontext() if beside else continuing(name):
+            return client.raw("POST", path, body=request, timeout_s=None)
+
+    restored = read_response(send_guarded(_path(name, "restore"), send), DataRestored)
     data = f"of {restored.backup.id}"
     if restored.committed_at:
         data = f"up to its commit of {format_moment(restored.committed_at)}"

@@ -14,6 +14,7 @@ import click
 from zlayer.base.units import format_size
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect, read_response
+from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.families import see_also
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.lazy import AliasGroup
@@ -110,6 +111,7 @@ def dump(service: Target) -> None:
 @click.argument("service", type=SERVICE)
 @click.argument("file", type=click.File("rb"), default="-", metavar="[FILE]")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
+@DELETE_FILES
 def load(service: Target, file: BinaryIO, yes: bool) -> None:
     """Replace the application's database by the dump in FILE or standard input. A bad dump changes nothing.
 
@@ -132,13 +134,21 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
     find_format(engine, head)
     with _terminal_as_input():
         confirm(f"The current data of {name} is kept for 7 days.\nReplace it by the dump?", yes=yes)
-    with contextlib.ExitStack() as sent, StatusLine() as status:
+    after_head = file.tell() if file.seekable() else None
 
-        def read() -> Iterator[bytes]:
-            yield from _read_with_progress(file, head, name, status)
-            sent.enter_context(continuing(name))  # until then, Ctrl-C changes nothing
+    def send(path: str) -> bytes:
+        if after_head is not None:
+            file.seek(after_head)
+        with contextlib.ExitStack() as sent, StatusLine() as status:
 
-        answer = connect().upload(_path(service, "/dump"), read(), accepts_losses="true" if yes else "false")
+            def read() -> Iterator[bytes]:
+                yield from _read_with_progress(file, head, name, status)
+                sent.enter_context(continuing(name))  # until then, Ctrl-C changes nothing
+
+            return connect().upload(path, read(), accepts_losses="true" if yes else "false")
+
+    with _terminal_as_input():
+        answer = send_guarded(_path(service, "/dump"), send, can_repeat=after_head is not None)
     loaded = read_response(answer, DumpLoaded)
     click.echo(f"{name} has the data of the dump: {loaded.found}")
     if loaded.kept:

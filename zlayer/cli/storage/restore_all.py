@@ -9,6 +9,7 @@ from http import HTTPStatus
 import click
 
 from zlayer.cli.connection import read_response
+from zlayer.cli.deleted_files import send_guarded
 from zlayer.cli.output import format_local_time, printable
 from zlayer.cli.status.standbys import read_standbys
 from zlayer.cli.storage.older_recovery_plan import (
@@ -212,7 +213,8 @@ def _restore_service(client: ApiClient, step: RecoveryStep, *, is_announced: boo
     planned = {volume.name: volume.backup for volume in step.volumes if volume.backup}
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False, planned=planned)
     try:
-        restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
+        answer = send_guarded(path, lambda to: client.raw("POST", to, body=request, timeout_s=None))
+        restored = read_response(answer, DataRestored)
     except ApiError as exc:
         if (exc.outcome or read_error_outcome(exc)) != NOT_RUNNING:
             raise

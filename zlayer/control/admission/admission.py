@@ -155,6 +155,12 @@ class Admission:
             return msgspec.structs.replace(view, origins=origins, is_deleted=True), left
         return view, record.spec if record is not None else None
 
+    def find_last_spec(self, deployment: str) -> Deployment | None:
+        """Return the spec of the deployment with this key. Of a deleted one, little more than its images and mounts."""
+        stored = self._changes.read()
+        record = self.find_record(deployment) or stored.find(stored.tables.deleted, deployment).value
+        return None if record is None else record.spec
+
     def find_left_spec(self, deployment: str) -> Deployment | None:
         """Return the variables, files and mounts that the deleted deployment with this key keeps."""
         return find_left_sources(self._changes.read(), deployment)[0]

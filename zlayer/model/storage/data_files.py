@@ -65,9 +65,12 @@ class FilesAtRisk(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def what(self) -> str:
         """The loss in one sentence."""
+        return self.describe("removing" if self.is_removed else "replacing")
+
+    def describe(self, action: str) -> str:
+        """Return the loss by an action, such as "stopping"."""
         paths = name_paths([remedy.files for remedy in self.remedies])
-        change = f"{'removing' if self.is_removed else 'replacing'} {self.deployment}/{self.service}"
-        return f"{change} deletes what it has written outside of volumes: {paths}"
+        return f"{action} {self.deployment}/{self.service} deletes what it has written outside of volumes: {paths}"
 
     @property
     def fix(self) -> str:
@@ -102,9 +105,29 @@ class FilesAtRisk(msgspec.Struct, frozen=True, kw_only=True):
         return place, f"disposable: [{', '.join(map(_quote, paths))}]"
 
 
-def refuse_deletion(risks: Sequence[FilesAtRisk]) -> FilesNotKeptError:
-    """Return the refusal of a revision, with all remedies."""
-    return FilesNotKeptError(". ".join(risk.what for risk in risks), fix=". ".join(risk.fix for risk in risks))
+def refuse_deletion(risks: Sequence[FilesAtRisk], *, is_stop: bool = False) -> FilesNotKeptError:
+    """Return the refusal of a revision or a stop, with all remedies."""
+    what = ". ".join(risk.describe("stopping") if is_stop else risk.what for risk in risks)
+    alternatives = [risk.fix for risk in risks]
+    alternatives.append("a change of the deployment file takes effect with `zlayer ship` or `zlayer deploy`")
+    if is_stop:
+        commands = "; ".join(f"zlayer freeze {risk.deployment}/{risk.service}" for risk in risks)
+        alternatives.insert(0, f"to pause the replicas, and keep their files: {commands}")
+    once = "to delete the files this once, add --delete-files PATH for each; in the API: ?delete_files=PATH"
+    refusal = FilesNotKeptError(what, fix=join_advice([once, *alternatives]))
+    refusal.files = list_paths(risks)
+    refusal.alternatives = tuple(alternatives)
+    return refusal
+
+
+def list_paths(risks: Sequence[FilesAtRisk]) -> tuple[str, ...]:
+    """Return the paths that a request has to give up."""
+    return tuple(dict.fromkeys(remedy.files.path for risk in risks for remedy in risk.remedies))
+
+
+def join_advice(ways: Sequence[str]) -> str:
+    """Return the ways out of a refusal as sentences."""
+    return ". ".join([*ways[:1], *(way[:1].upper() + way[1:] for way in ways[1:])])
 
 
 def name_paths(paths: Sequence[DataPath]) -> str:
@@ -157,8 +180,14 @@ def _describe_link(files: DataPath, target: str) -> tuple[str, str]:
     if files.kind == "replaced-link":
         step = f"change the app to use {moved}: it replaces the link {files.path}, so the file needs a folder"
         return f"RUN mkdir -p {folder} && ln -sf {kept} {file}", step
+    return write_link_step(files.path, target), ""
+
+
+def write_link_step(path: str, target: str) -> str:
+    """Return the line of a Dockerfile that replaces a file by a link into the volume at `target`."""
+    file, folder, kept = map(shlex.quote, (path, target, posixpath.join(target, posixpath.basename(path))))
     # The image's version moves, too: a new environment starts with it
-    return f"RUN mkdir -p {folder} && (test ! -f {file} || mv {file} {folder}) && ln -s {kept} {file}", ""
+    return f"RUN mkdir -p {folder} && (test ! -f {file} || mv {file} {folder}) && ln -s {kept} {file}"
 
 
 def _name_volume(target: str) -> str:

@@ -17,7 +17,7 @@ SQLITE_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
 SQLITE_JOURNALS = ("-wal", "-journal")  # they belong to the database before the suffix
 
 _SCRATCH_NAME = re.compile(
-    r"\.?(tmp|temp|caches?)|\..*[_-]cache|run|node_modules|__pycache__|site-packages|dist-packages"
+    r"\.?(tmp|temp|caches?)|\..*[_-]cache|(flask|django)_cache|run|node_modules|__pycache__|site-packages|dist-packages"
     r"|\.(npm|yarn|pnpm-store|bun|node-gyp|pm2|pki|gunicorn|turbo|vite|nuxt|svelte-kit)"
 )
 _SCRATCH_PATH = re.compile(
@@ -32,6 +32,8 @@ _SCRATCH_FILE = re.compile(
     r"\.(log([.-][\d._-]+)?(\.gz)?|py[co]|pid|sock|lock|te?mp|sw[op]|cache|tsbuildinfo)$|-shm$"
     r"|^(nohup\.out|core(\.\d+)?|celerybeat-schedule.*|\.\w+_history|\.(viminfo|lesshst|wget-hsts|rnd|erlang\.cookie))$"
 )
+# Frameworks write these again at each start
+_GENERATED_FILE = re.compile(r"schema\.(gql|graphql)|(openapi|swagger)\.json|sitemap.*\.xml")
 _CODE_FILE = re.compile(
     r"\.(py|go|rb|php|pl|exs?|sh|[cm]?[jt]sx?|jar|class|dll|so|wasm|map|vue|svelte|prisma|sql|s?css|html?"
     r"|ejs|pug|hbs|njk|erb|jinja2?|tmpl)$|^package\.json$"
@@ -59,7 +61,7 @@ def choose_rule(folder: str, parent_rule: FolderRule) -> FolderRule:
 
 def may_be_data(name: str, rule: FolderRule) -> bool:
     """Return whether a written file with this name counts in a folder with this rule."""
-    if rule == "nothing" or _SCRATCH_FILE.search(name):
+    if rule == "nothing" or _SCRATCH_FILE.search(name) or _GENERATED_FILE.fullmatch(name):
         return False
     if rule == "databases":
         return name.endswith(SQLITE_SUFFIXES)

@@ -1,11 +1,10 @@
-"""What a first ship concludes from ports and a build's output, and how `ship` edits its deployment file."""
+"""What a first ship concludes from ports, and how `ship` edits its deployment file."""
 
 from pathlib import Path
 
 import pytest
 from rig.cli.source_apps import EXPRESS, HELLO, package, write_app
 
-from zlayer.api.built_sites import check_output
 from zlayer.cli.ship.apps.first_ship import may_guard_files
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
@@ -14,7 +13,6 @@ from zlayer.cli.ship.looks.corrections import plan_keeping
 from zlayer.cli.ship.looks.edits_core import change_port, remove_endpoints
 from zlayer.cli.ship.looks.ports_core import Finding, judge_ports
 from zlayer.cli.ship.reading import find_file, read_project
-from zlayer.errors import InvalidError
 from zlayer.model.origins import OriginsView
 from zlayer.model.storage.data_files import DataPath, FilesAtRisk, plan_remedies
 from zlayer.model.storage.own_files import describe_risk
@@ -45,24 +43,6 @@ PLAIN = {"package.json": package(scripts={"start": "node main.js"})}
 )
 def test_a_closed_port_is_judged_after_its_time(survey: PortSurvey, after_s: int, finding: Finding | None) -> None:
     assert judge_ports(3000, survey, after_s, after_s) == finding
-
-
-@pytest.mark.parametrize(
-    ("files", "refusal"),
-    [
-        ("index.html assets/index.js server/index.html sw.js", ""),
-        ("index.html server/server.js", "a server"),
-        ("client/index.html server/entry.mjs", "a server"),
-        ("index.js public/index.html", "only has public/index.html"),
-        ("", "no index.html"),
-    ],
-)
-def test_a_site_has_a_start_page_and_no_server(files: str, refusal: str) -> None:
-    if refusal:
-        with pytest.raises(InvalidError, match=refusal):
-            check_output(files.split())
-    else:
-        assert check_output(files.split()) is None
 
 
 def read(folder: Path, files: dict[str, str]) -> Source:

@@ -56,6 +56,8 @@ def kinds(found: DataFiles) -> dict[str, str]:
     [
         ("app/guests.json", "/app/guests.json", "file"),
         ("app/seed.json", "/app/seed.json", "file"),
+        ("app/schema.json", "/app/schema.json", "file"),
+        ("app/flask_session/a", "/app/flask_session", "folder"),
         ("app/lib/state", "/app/lib/state", "file"),
         ("app/server.js", "/app/server.js", "file"),
         ("app/uploads/2027/01/a.png", "/app/uploads", "folder"),
@@ -83,7 +85,9 @@ def test_caches_logs_and_generated_files_are_no_data(tmp_path: Path) -> None:
     names = (
         "tmp/a.db var/tmp/a run/a app/.cache/a app/cache/a home/node/.npm/_logs/a app/__pycache__/a.pyc app/a.pyc "
         "app/out.log app/out.log.1 app/logs/today.txt var/log/a app/a.pid app/a.lock app/a.json.tmp etc/app.conf "
-        "app/dist/main.js app/.next/server/app/page.html app/node_modules/a/b.json app/staticfiles/a.png"
+        "app/dist/main.js app/.next/server/app/page.html app/node_modules/a/b.json app/staticfiles/a.png "
+        "app/src/schema.gql app/schema.graphql app/openapi.json app/swagger.json app/public/sitemap-0.xml "
+        "app/flask_cache/2029240f var/django_cache/a.djcache"
     )
     write(tmp_path / "upper", {".dockerenv": "", "app/link": "-> /etc/passwd", "app/.ready": ""})
     os.mkfifo(tmp_path / "upper/app/pipe.db")

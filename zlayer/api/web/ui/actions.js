@@ -1,7 +1,7 @@
 // Buttons that change something on the node, the question before some of them, and the result. The page only draws
 // buttons that the caller's role permits.
 
-import { NoResponseError, get, path, send, sendAndWait } from "./api.js";
+import { NoResponseError, deletion, get, path, send, sendAndWait } from "./api.js";
 import { changeList, commitOf } from "./changes.js";
 import { h, show } from "./dom.js";
 import { ago, time } from "./format.js";
@@ -18,7 +18,7 @@ export const may = (live, role) =>
 const LOST = "The connection was lost, so this may or may not have been done. Check the page before you repeat it.";
 
 const running = new Set(); // labels of the actions whose response has not arrived
-let question = null; // {title, text, details, field, button, run}
+let question = null; // {title, text, details, field, button, run, cancel}
 let result = { text: "" }; // of the last action
 let redraw = () => {};
 
@@ -86,9 +86,28 @@ export function report(text, level) {
 }
 
 function open(asked) {
+  question?.cancel?.();
   question = asked;
   redraw();
 }
+
+const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+
+deletion.confirm = (refusal) =>
+  new Promise((resolve) =>
+    open({
+      title: "Delete these files?",
+      text: sentence(refusal.message),
+      details: [
+        h("ul", null, refusal.files.map((file) => h("li", { key: file }, h("code", null, file)))),
+        refusal.alternatives.map((way) => h("p", { class: "quiet" }, sentence(way))),
+      ],
+      field: { label: "Type delete to confirm", type: "text", pattern: "delete" },
+      button: "Delete files and continue",
+      run: () => resolve(true),
+      cancel: () => resolve(false),
+    }),
+  );
 
 const nameOf = (one) => `${one.deployment}/${one.name}`;
 
@@ -233,7 +252,7 @@ function placeMenu({ newState, currentTarget: node }) {
 export function overlays(scheduleDraw) {
   redraw = scheduleDraw;
   return [
-    question && h("dialog", { key: "question", "aria-labelledby": "question", own: drawQuestion }),
+    question && h("dialog", { key: question.title, "aria-labelledby": "question", own: drawQuestion }),
     h(
       "p",
       { key: "result", role: "status", class: `result ${result.level ?? ""}`, hidden: !result.text },
@@ -250,6 +269,7 @@ function drawQuestion(node) {
     event.preventDefault();
     if (!question) return; // confirmed already; the dialog stays until the next frame
     const value = event.currentTarget.elements.value?.value;
+    question = null; // so that it does not count as cancelled
     close();
     run(value);
   };

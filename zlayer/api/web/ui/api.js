@@ -10,6 +10,8 @@ export class ApiError extends Error {
     this.status = status;
     this.fix = problem.fix ?? "";
     this.details = problem.details ?? []; // one line for each mistake in a deployment file
+    this.files = problem.files ?? []; // paths outside of volumes that the change would delete
+    this.alternatives = problem.alternatives ?? [];
   }
 }
 
@@ -25,6 +27,9 @@ export const token = {
   },
   forget: () => sessionStorage.removeItem(TOKEN_KEY),
 };
+
+// `confirm` gets the refusal of a change that would delete files, and resolves to whether the user gives them up.
+export const deletion = { confirm: async () => false };
 
 let ahead_ms = 0; // the difference between the node's clock and the browser's
 
@@ -49,15 +54,26 @@ export async function getRevision(path, query = {}) {
 
 // Sends a change. Returns the response's record, or null without one.
 export async function send(method, path, body, headers = {}) {
-  const answer = await ask(path, {}, AbortSignal.timeout(TIMEOUT_MS), withBody(method, body, headers));
+  const answer = await askGuarded(path, (to) => ask(to, {}, AbortSignal.timeout(TIMEOUT_MS), withBody(method, body, headers)));
   const text = await reading(() => answer.text());
   return text ? JSON.parse(text) : null;
 }
 
 // Sends a change whose response comes when the work is done, which may take hours.
 export async function sendAndWait(path, body) {
-  const answer = await ask(path, {}, undefined, withBody("POST", body));
+  const answer = await askGuarded(path, (to) => ask(to, {}, undefined, withBody("POST", body)));
   return reading(() => answer.json());
+}
+
+// Repeats a refused change with the files that the user gives up for it.
+async function askGuarded(path, request) {
+  try {
+    return await request(path);
+  } catch (error) {
+    if (!error.files?.length || !(await deletion.confirm(error))) throw error;
+    const query = new URLSearchParams(error.files.map((file) => ["delete_files", file]));
+    return askGuarded(`${path}${path.includes("?") ? "&" : "?"}${query}`, request);
+  }
 }
 
 function withBody(method, body, headers = {}) {

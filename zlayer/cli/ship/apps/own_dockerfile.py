@@ -9,6 +9,8 @@ from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.cli.ship.volumes.kept_volumes import read_mounted
+from zlayer.client.api_client import ApiClient
 from zlayer.convert import deployment_name
 from zlayer.convert.apps.deployment_text import write_deployment
 from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
@@ -38,9 +40,11 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     if not (declared := ", ".join(_list_declared(unasked, file.name))):
         return ()
     deployed = Deployed() if client is None else read_deployed(client, name, "", "")
-    if not dialog.can_ask:
+    # A fresh checkout keeps the database that a user has accepted
+    is_accepted = client is not None and _has_database(client, name, unasked)
+    if not (dialog.can_ask or is_accepted):
         return (f"warning: not deployed: {declared}. Try: add them to {FILE}, or remove it and ship at a terminal",)
-    if not dialog.is_plan and not dialog.agrees(f"The project also declares {declared}. Add them?"):
+    if not (dialog.is_plan or is_accepted) and not dialog.agrees(f"The project also declares {declared}. Add them?"):
         return ()
     values = read_values(folder, name, deployed, dialog, "")
     keys = {
@@ -53,6 +57,12 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
     source = Source(path, text, file, remarks, deployed=deployed, files={path: text})
     return add_secrets(source, {**plan.secrets, **keys})
+
+
+def _has_database(client: ApiClient, deployment: str, plan: Plan) -> bool:
+    """Return whether one of the plan's databases has a volume on the server."""
+    volumes = read_mounted(client, deployment).volumes if plan.databases else ()
+    return any(mount.service in plan.databases for volume in volumes for mount in volume.mounts)
 
 
 def _list_declared(plan: Plan, dockerfile: str) -> Iterator[str]:

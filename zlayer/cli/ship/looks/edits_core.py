@@ -5,8 +5,10 @@ writes, and the caller parses the result to see whether it has the change. The t
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
+
+from zlayer.spec.flow import quote_text
 
 _ANCHORED_VOLUMES = re.compile(r"(?m)^ +volumes: &(\w+) *(?:#.*)?\n((?: +- \{.*\} *\n)+)(?! +- )")
 
@@ -19,7 +21,7 @@ class _Block(NamedTuple):
     indent: str
 
 
-def add_volumes(text: str, service: str, volumes: Sequence[str]) -> str:
+def add_volumes(text: str, service: str, volumes: Sequence[str], *, needs_backup: bool = True) -> str:
     """Add entries, given as YAML on one line, to the volumes of this service alone, and give it backups."""
     edited = _expand_volume_aliases(text if text.endswith("\n") else f"{text}\n")
     if (block := _find_service(edited, service)) is None:
@@ -33,9 +35,31 @@ def add_volumes(text: str, service: str, volumes: Sequence[str]) -> str:
     else:
         at, added = len(body), f"{indent}volumes:\n" + "".join(f"{indent}  - {volume}\n" for volume in volumes)
     body = body[:at] + added + body[at:]
-    if not re.search(rf"(?m)^{indent}backup:", body):
+    if needs_backup and not re.search(rf"(?m)^{indent}backup:", body):
         body += f"{indent}backup: {{}}  # each night, once the cluster has a backup target\n"
     return edited[: block.start] + body + edited[block.end :]
+
+
+def set_volumes(text: str, service: str, volumes: Sequence[str], *, needs_backup: bool) -> str:
+    """Like `add_volumes`, in place of the service's present entries."""
+    edited = _expand_volume_aliases(text)
+    if (block := _find_service(edited, service)) is None:
+        return text
+    body = re.sub(rf"(?m)^{block.indent}volumes:.*\n(?:{block.indent}[ -].*\n)*", "", edited[block.start : block.end])
+    return add_volumes(edited[: block.start] + body + edited[block.end :], service, volumes, needs_backup=needs_backup)
+
+
+def add_variables(text: str, service: str, variables: Mapping[str, str]) -> str:
+    """Add variables to a service, and to those that have an alias of its `env`."""
+    if not variables or (block := _find_service(text, service)) is None:
+        return text
+    lines = "".join(f"{block.indent}  {quote_text(name)}: {quote_text(value)}\n" for name, value in variables.items())
+    body = text[block.start : block.end]
+    if listed := re.search(rf"(?m)^{block.indent}env:(?: &\w+)? *\n", body):
+        body = body[: listed.end()] + lines + body[listed.end() :]
+    elif not re.search(rf"(?m)^{block.indent}env:", body):
+        body += f"{block.indent}env:\n{lines}"
+    return text[: block.start] + body + text[block.end :]
 
 
 def change_port(text: str, service: str, old: int, new: int) -> str:

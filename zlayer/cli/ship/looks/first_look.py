@@ -33,7 +33,10 @@ Show = Callable[[DeploymentProgress], None]
 
 
 class FirstLook:
-    """One command's checks. They raise CorrectedError after a correction, and DeployFailedError to stop."""
+    """One command's checks. They raise CorrectedError after a correction, and DeployFailedError to stop at a terminal.
+
+    A script only gets warnings: its app may be slow, and still get ready within `healthy_deadline`.
+    """
 
     def __init__(self, client: ApiClient, first: Source, dialog: Dialog, *, is_port_given: bool) -> None:
         """`first`: the project as the command has found it."""
@@ -44,11 +47,13 @@ class FirstLook:
         self._may_offer_port = self._is_own_file and not is_port_given
         self._may_be_worker = first.may_be_worker and not is_port_given
         self._may_keep = self._is_own_file
+        self.advice = ""  # the last warning about ports, for the error if the app does not get ready
 
     def watch_ports(self, accepted: DeploymentDetails, show: Show) -> None:
         """Return when the app listens on its port, has exited, or gives no hint why it does not listen."""
         source = self.source
         service = next(filter(_is_public_server, source.parse().services.values()), None)
+        self.advice = ""
         if service is None:
             return
         first_seen_at = changed_at = time.monotonic()
@@ -69,7 +74,7 @@ class FirstLook:
             last, port = survey, _find_public_port(service)
             if finding := judge_ports(port, survey, now - first_seen_at, now - changed_at):
                 self._act(source, service, finding)
-                if finding.kind != "other-loopback":
+                if finding.kind != "other-loopback" or self.advice:
                     return
             if port in survey.ports or now - first_seen_at > LAST_S:
                 return
@@ -108,12 +113,13 @@ class FirstLook:
         name, port, file = f"{source.parse().name}/{service.name}", _find_public_port(service), source.path.name
         if finding.kind == "loopback" or (finding.kind == "other-loopback" and self._is_port_guessed):
             other = "" if finding.port == port else f", and on the port in $PORT ({port})"
-            raise DeployFailedError(
-                f"{name} listens only on localhost, port {finding.port}",
-                why="the proxy is outside of its container, and cannot connect to that address",
-                fix=f"let the app listen on 0.0.0.0 in place of localhost or 127.0.0.1{other}; then ship again",
-            )
-        if finding.kind == "other-port" and self._may_offer_port:
+            what = f"{name} listens only on localhost, port {finding.port}"
+            fix = f"let the app listen on 0.0.0.0 in place of localhost or 127.0.0.1{other}; then ship again"
+            if self._dialog.can_ask:
+                why = "the proxy is outside of its container, and cannot connect to that address"
+                raise DeployFailedError(what, why=why, fix=fix)
+            self._warn(what, fix)
+        elif finding.kind == "other-port" and self._may_offer_port:
             self._may_offer_port = False
             what = (
                 f"{name} does not listen on port {port} after {OTHER_PORT_S:.0f} s, but answers HTTP on {finding.port}"
@@ -122,17 +128,18 @@ class FirstLook:
             text = edits_core.change_port(source.text, service.name, port, finding.port)
             question = f"{what}. That may be a port for metrics. Send visitors to {finding.port}?"
             self._offer(source, text, question, f"port {finding.port}")
-            if self._is_port_guessed and not self._dialog.can_ask:
-                raise DeployFailedError(what, fix=f"{fix}, and ship again")
-            self._dialog.say(f"warning: {what}; {fix}")  # EXPOSE is no guess: the app may only be slow
+            self._warn(what, f"{fix}, and ship again")
         elif finding.kind == "no-port" and self._may_be_worker:
             what = f"{name} runs, but listens on no port after {NO_PORT_S:.0f} s"
             text = edits_core.remove_endpoints(source.text, service.name)
             self._offer(source, text, f"{what}. Is it a worker, such as a bot?", f"{service.name} is a worker")
             if not self._dialog.can_ask:
                 fix = f"if it is a worker, delete `endpoints` of {service.name} in {file}, add `{RECREATE}`"
-                fix += ", and ship again"
-                raise DeployFailedError(what, fix=f"{fix}; else let it listen on $PORT")
+                self._warn(what, f"{fix}, and ship again; else let it listen on $PORT")
+
+    def _warn(self, what: str, fix: str) -> None:
+        self.advice = f"{what}; {fix}"
+        self._dialog.say(f"warning: {self.advice}")
 
     def _offer(self, source: Source, text: str, question: str, what: str) -> None:
         """--yes is no answer: only the user knows what the app is."""

@@ -22,6 +22,7 @@ from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent, read
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import (
     VolumeReplacement,
+    list_top_files,
     measure_volumes,
     open_volume,
     remove_volume,
@@ -55,6 +56,11 @@ class NodeVolumes:
         folders = [await find_folder(self._paths, key, self._find_image_volume) for key in keys]
         uses = dict(zip(keys, await run_in_volume_thread(measure_volumes, folders), strict=True))
         return tuple(uses[key] if key in uses else VolumeUse(folder=folder_path(key)) for key in volumes)
+
+    async def list_files(self, volume: VolumeKey) -> tuple[str, ...]:
+        """See `ListVolumeFiles`. Raises OSError."""
+        folder = await find_folder(self._paths, volume, self._find_image_volume)
+        return await run_in_volume_thread(list_top_files, folder)
 
     async def find_empty_start(self, volume: VolumeKey, known: str) -> str:
         """See `FindEmptyStart`. Raises OSError."""

@@ -9,6 +9,7 @@ import os
 import subprocess
 import time
 from collections.abc import Sequence
+from itertools import islice
 from pathlib import Path
 
 from zlayer.base.files import exchange_paths, make_folder, remove_quietly, remove_tree, sync_folder
@@ -32,12 +33,20 @@ from zlayer.node.agent.volumes.volume_mounts import (
 )
 
 MEASURE_S = 5.0  # time for measuring all requested volumes together
+MAX_LISTED_FILES = 200
 
 
 def measure_volumes(folders: Sequence[Path]) -> tuple[VolumeUse, ...]:
     """Return the disk usage of each volume; a volume that could not be measured in time has no `used_bytes`."""
     deadline = time.monotonic() + MEASURE_S
     return tuple(_measure(folder, deadline - time.monotonic()) for folder in folders)
+
+
+def list_top_files(folder: Path) -> tuple[str, ...]:
+    """Return the printable names of the first regular files at the top of a volume. Raises OSError."""
+    with open_folder(folder) as root, os.scandir(root) as entries:
+        names = (one.name for one in entries if one.is_file(follow_symlinks=False) and one.name.isprintable())
+        return tuple(sorted(islice(names, MAX_LISTED_FILES)))
 
 
 def _measure(folder: Path, within_s: float) -> VolumeUse:

@@ -1,0 +1,1 @@
+"""How a deployment keeps its volumes when `zlayer ship` guesses its file again."""
