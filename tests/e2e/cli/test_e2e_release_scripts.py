@@ -2,19 +2,23 @@
 
 Each file in `scripts` runs without a terminal, on a new node of each build and with that build's command line. A script
 passes its observations to `see`. There are no expected values: the release is the oracle. Never edit a script to make
-the checkout pass. A script whose first line is `# Since VERSION` does not run with the releases before that, and
-one that starts with `# Broken in VERSION` not with that release.
+the checkout pass. A script with the line `# Since VERSION` does not run with the releases before that, and one with
+`# Broken in VERSION` not with that release. With `# Needs Node.js`, its builds get the base images for Node.js 22.
 """
 
+import contextlib
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from apps.images.bases import write_base
+from rig.cli.app_server import HUB, serving_hub
 from rig.cli.busybox_project import DOCKERFILE
 from rig.data.postgres import write_postgres_image
 from rig.earlier_release import ROOT, earlier_release
@@ -37,12 +41,17 @@ def postgres(tmp_path_factory: pytest.TempPathFactory) -> str:
     return write_postgres_image(tmp_path_factory.mktemp("postgres"))
 
 
-def run_script(name: str, program: Path, postgres: str) -> list[str]:
-    """Return the observations of a script that has succeeded."""
-    with Instance() as node:
+def run_script(name: str, program: Path, postgres: str, hub: Path | None) -> list[str]:
+    """Return the observations of a script that has succeeded. `hub`: the storage of a registry with base images."""
+    with Instance() as node, contextlib.ExitStack() as stack:
         home = node.base / "home"
         (home / "shop").mkdir(parents=True)
-        (home / "storage.conf").write_text(f'[storage]\ndriver="vfs"\ngraphroot="{home}/graph"\nrunroot="{home}/run"\n')
+        driver = "vfs" if hub is None else "overlay"  # vfs copies the whole base image in each step
+        storage = f'[storage]\ndriver="{driver}"\ngraphroot="{home}/graph"\nrunroot="{home}/run"\n'
+        (home / "storage.conf").write_text(storage)
+        (home / "registries.conf").write_text(f'[[registry]]\nprefix="docker.io"\nlocation="{HUB}"\ninsecure=true\n')
+        if hub is not None:
+            stack.enter_context(serving_hub(shutil.copytree(hub, node.base / "hub"), node.space.enter([])))
         node.program = program
         node.start()
         env = {
@@ -52,6 +61,7 @@ def run_script(name: str, program: Path, postgres: str) -> list[str]:
             "ZLAYER_SOCKET": str(node.socket),
             "DOCKER_HOST": f"unix://{home}/no-docker.sock",
             "CONTAINERS_STORAGE_CONF": str(home / "storage.conf"),
+            "CONTAINERS_REGISTRIES_CONF": str(home / "registries.conf"),
             "BUILDAH_ISOLATION": "chroot",
             "DOCKERFILE": DOCKERFILE,
             "POSTGRES": postgres,
@@ -66,16 +76,19 @@ def run_script(name: str, program: Path, postgres: str) -> list[str]:
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.sh")))
 @pytest.mark.release
 def test_a_script_has_the_same_effects_as_with_the_last_releases(
-    name: str, releases: list[Path], postgres: str
+    name: str, releases: list[Path], postgres: str, tmp_path: Path
 ) -> None:
     script, versions = (SCRIPTS / f"{name}.sh").read_text(), list(RELEASES)
-    if since := re.match(r"# Since (\S+)", script):
+    if since := re.search(r"(?m)^# Since (\S+)", script):
         versions = versions[versions.index(since[1]) :]
-    if broken := re.match(r"# Broken in (\S+)", script):
+    if broken := re.search(r"(?m)^# Broken in (\S+)", script):
         versions.remove(broken[1])
     oracles = [release for version, release in zip(RELEASES, releases, strict=True) if version in versions]
+    hub = tmp_path / "hub" if "\n# Needs Node.js\n" in script else None
+    if hub is not None:
+        write_base(hub, "node:22-slim")
     with ThreadPoolExecutor() as pool:
-        now, *before = pool.map(lambda program: run_script(name, program, postgres), (ROOT, *oracles))
+        now, *before = pool.map(lambda program: run_script(name, program, postgres, hub), (ROOT, *oracles))
     print(*now, sep="\n")
     assert any(now)
     assert before == [now] * len(oracles)

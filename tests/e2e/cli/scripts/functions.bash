@@ -44,3 +44,10 @@ write_compose() {
   printf 'services:\n  web:\n' >compose.yaml
   printf '    %s\n' "image: $WEB:v1" 'restart: always' 'user: "0"' 'ports: ["8080:8080"]' "$@" >>compose.yaml
 }
+
+# write_site COMMAND: makes this folder a Vite project whose build is that command.
+write_site() {
+  mkdir bundler; echo 22 >.nvmrc
+  echo '{"name": "vite", "version": "6.0.0"}' >bundler/package.json
+  echo "{\"scripts\": {\"build\": \"$1\"}, \"devDependencies\": {\"vite\": \"file:bundler\"}}" >package.json
+}
