@@ -80,7 +80,10 @@ class Hurry:
         """After `restore --all`: deploy the first file again, which also starts what was stopped."""
         self._check_restored()
         await self._check()
-        await self._deploy(self._first_spec)
+        present, services = read_spec(self._site).services[find_database(self._site)], dict(self._first_spec.services)
+        for name in services.keys() - FILES.keys():  # after an undo to a newer PostgreSQL, the restore has used that
+            services[name] = msgspec.structs.replace(services[name], image=present.image)
+        await self._deploy(msgspec.structs.replace(self._first_spec, services=services))
         await asyncio.sleep(PAUSE_S)
         await self._check()
 

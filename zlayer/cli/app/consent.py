@@ -27,6 +27,13 @@ ALLOW_MACHINE = click.option(
     is_flag=True,
     help="Give this deployment the folders, devices and privileges that it asks of nodes. Needs an admin.",
 )
+LEAVE_VOLUME = click.option(
+    "--leave-volume",
+    "left_volumes",
+    multiple=True,
+    metavar="NAME",
+    help="Let a newly written zlayer.yaml lack this volume of the deployment, whose files stay; may be repeated.",
+)
 
 
 class Consent:

@@ -6,9 +6,10 @@ from pathlib import Path
 import click
 
 from zlayer.base.files import decode_text, write_atomically
-from zlayer.cli.app.consent import ALLOW_MACHINE, YES
+from zlayer.cli.app.consent import ALLOW_MACHINE, LEAVE_VOLUME, YES
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
+from zlayer.cli.deleted_files import DELETE_FILES, list_given_up
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, names_of, output_option, print_response, printable
 from zlayer.cli.parameters import environment_option
@@ -53,6 +54,8 @@ def repo() -> None:
 @ENV_FILE
 @YES
 @ALLOW_MACHINE
+@LEAVE_VOLUME
+@DELETE_FILES
 def add(
     url: str | None,
     branch: str,
@@ -64,6 +67,7 @@ def add(
     env_file: Path | None,
     yes: bool,
     allow_machine: bool,
+    left_volumes: tuple[str, ...],
 ) -> int:
     """Deploy the repository at URL as `zlayer ship` would, and then each push to it. Needs an admin.
 
@@ -91,7 +95,7 @@ def add(
         hosts=hosts,
         port=port or 0,
         server_host=host_from_here(client.transport.where) if client.is_remote else "",
-        options=ShipOptions(yes=yes, allows_machine=allow_machine, can_answer=_has_terminal()),
+        options=_collect_options(left_volumes, yes=yes, allows_machine=allow_machine),
         env_file=_read_env_file(env_file),
     )
     view = client.send("POST", PATH, request, RepoView)
@@ -138,7 +142,9 @@ def logs(name: str, follow: bool) -> None:
 @ENV_FILE
 @YES
 @ALLOW_MACHINE
-def deploy(name: str, env_file: Path | None, yes: bool, allow_machine: bool) -> int:
+@LEAVE_VOLUME
+@DELETE_FILES
+def deploy(name: str, env_file: Path | None, yes: bool, allow_machine: bool, left_volumes: tuple[str, ...]) -> int:
     """Show the plan for the head of the branch, ask, and deploy it with your rights. Exits as `zlayer ship` does.
 
     This answers a push that waits, and follows the repository again after a recovery or `zlayer down`.
@@ -149,7 +155,7 @@ def deploy(name: str, env_file: Path | None, yes: bool, allow_machine: bool) -> 
       zlayer repo deploy shop --env-file .env
     """
     client = connect()
-    options = ShipOptions(yes=yes, allows_machine=allow_machine, can_answer=_has_terminal())
+    options = _collect_options(left_volumes, yes=yes, allows_machine=allow_machine)
     request = RunRequest(options=options, env_file=_read_env_file(env_file))
     view = client.get(repo_path(name), RepoView)
     if view.run is not None and view.run.ended_at is None and not view.run.by:
@@ -209,6 +215,16 @@ def _follow(view: RepoView) -> int:
     for warning in view.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     return follow_own_run(connect(), view.id, view.run.number if view.run is not None else 0)
+
+
+def _collect_options(left_volumes: tuple[str, ...], *, yes: bool, allows_machine: bool) -> ShipOptions:
+    return ShipOptions(
+        yes=yes,
+        allows_machine=allows_machine,
+        leave_volumes=left_volumes,
+        delete_files=tuple(list_given_up()),
+        can_answer=_has_terminal(),
+    )
 
 
 def _has_terminal() -> bool:

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from zlayer.cli.app.consent import Consent
 from zlayer.cli.app.deploy_request import print_mistakes, request_plan
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.files_at_risk import OfferToKeep, settle_files
 from zlayer.cli.ship.git_note import git_note, is_behind, name_project
-from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.cli.ship.older_servers import SeparateSecrets
 from zlayer.cli.ship.plan_summary import describe_changes, name_secrets

@@ -11,11 +11,11 @@ import click
 from zlayer.cli.images.push import node_platforms
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.images.upload import SentImage
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.builders import Builder, BuiltImage
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import context_warning
 from zlayer.cli.ship.deployment_file import Source
-from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.node_builder import choose_builder
 from zlayer.cli.ship.orders import image_name, make_order, shared_builds
 from zlayer.client.api_client import ApiClient

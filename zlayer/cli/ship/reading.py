@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from zlayer.base.files import decode_text
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
-from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.kinds.kind import Kind, NewProject, Reading
 from zlayer.cli.spec.files import display_name, read_bytes
 from zlayer.client.api_client import ApiClient

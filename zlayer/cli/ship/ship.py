@@ -13,19 +13,19 @@ import click
 import msgspec
 
 from zlayer.base.files import write_atomically
-from zlayer.cli.app.consent import ALLOW_MACHINE, YES
+from zlayer.cli.app.consent import ALLOW_MACHINE, LEAVE_VOLUME, YES
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import show_plan
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.deployed import has_image
 from zlayer.cli.ship.deployment_file import CorrectedError, Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.git_note import git_branch
-from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.orders import shared_builds
@@ -98,13 +98,7 @@ class _ShipCommand(click.Command):
     help="Only show what would be built and changed.",
 )
 @click.option("--detach", is_flag=True, help="Do not wait until it is ready; print name and revision.")
-@click.option(
-    "--leave-volume",
-    "left_volumes",
-    multiple=True,
-    metavar="NAME",
-    help="Let a newly written zlayer.yaml lack this volume of the deployment, whose files stay; may be repeated.",
-)
+@LEAVE_VOLUME
 @YES
 @ALLOW_MACHINE
 @DELETE_FILES

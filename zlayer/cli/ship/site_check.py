@@ -14,7 +14,7 @@ from urllib.parse import quote, urljoin, urlsplit
 
 from zlayer.base.firewall_ports import parse_closed_ports
 from zlayer.cli.public_address import address_from_here, host_from_here, public_address
-from zlayer.cli.ship.hooks import current_hooks
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.mixed_content_core import find_blocked_address
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import EndpointView, NodeView, ServiceDetails

@@ -9,10 +9,10 @@ import click
 
 from zlayer.cli.app.plan import field_line
 from zlayer.cli.repo.job.review import list_waiting_reasons
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.hooks import current_hooks
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.orders import make_order, shared_builds
 from zlayer.cli.ship.reading import find_file, read_project

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from zlayer.cli.exit import USAGE, run
+from zlayer.cli.repo import ship_hooks
 from zlayer.cli.repo.job.advice_core import NEEDS_PERSON, adapt_fix, rename_commands
 from zlayer.cli.repo.job.checkout import Checkout
 from zlayer.cli.repo.job.errors import FetchFailedError, NeedsPersonError
@@ -16,7 +17,6 @@ from zlayer.cli.repo.job.project_files import GivenValues, KeptFiles
 from zlayer.cli.repo.job.push_check import check_push
 from zlayer.cli.repo.job.review import Review
 from zlayer.cli.repo.job.terminal import Terminal
-from zlayer.cli.ship import hooks
 from zlayer.cli.ship.ship import ship
 from zlayer.client.api_client import ApiError
 from zlayer.errors import ConflictError, ZlayerError
@@ -92,13 +92,13 @@ class _ShipRun:
         self._kept = KeptFiles(self._folder, order.files)
         self._values = GivenValues(self._folder, self._locate_env_file(), order.env_file, order.hidden_env, order.name)
         context = click.get_current_context()
-        own = hooks.ShipHooks(
+        own = ship_hooks.ShipHooks(
             is_on_server=True,
             with_values=self._values.present,
             review=self._review.review,
             before_build=self._review.ensure_builder,
         )
-        context.obj |= {"client": self._leader.api, hooks.KEY: own}
+        context.obj |= {"client": self._leader.api, ship_hooks.KEY: own}
         try:
             with ship.make_context("ship", _list_arguments(order), parent=context) as inner:
                 return int(ship.invoke(inner))
@@ -172,7 +172,7 @@ class _ShipRun:
         self._enter(folder)
         context = click.get_current_context()
         values = GivenValues(folder, env_file, None, hidden_env, self._review.name)
-        context.obj[hooks.KEY] = hooks.ShipHooks(is_on_server=True, with_values=values.present)
+        context.obj[ship_hooks.KEY] = ship_hooks.ShipHooks(is_on_server=True, with_values=values.present)
         file = Path(self._order.file) if self._order.file else None
         check_push(self._leader.api, file, self._order.environment, folder.with_name(".home"))
 
