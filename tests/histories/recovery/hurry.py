@@ -47,7 +47,6 @@ class Hurry:
         self._site, self._chance, self._rows, self._files = site, chance, rows, files
         self._first_spec = read_spec(site)
         self._log: list[str] = []
-        self._has_run_empty = False
 
     def draw_steps(self) -> list[str]:
         steps = self._chance.choices(STEPS, k=self._chance.randint(1, 5))
@@ -115,8 +114,8 @@ class Hurry:
                         await self._type(f"start shop/{name}")
             case ["volume", "release", _] if not self._is_waiting(f"shop/{database}"):
                 await self._release_lost(line, f"shop/{database}")
-            case ["restore", service, "--undo"] if self._has_run_empty and service == f"shop/{database}":
-                pass  # it would return, as asked, to the empty database that the release has started
+            case ["restore", service, "--undo"] if service == f"shop/{database}" and not self._is_waiting(service):
+                pass  # it would return, as asked, to other rows: those before an upgrade, or none after a release
             case ["restore", service] if service != "--all":
                 if self._is_waiting(service) or service != f"shop/{database}":  # a dump lacks the rows since
                     await self._type(line)
@@ -133,9 +132,8 @@ class Hurry:
         """The release of a silent node's volume gives its data up, so the restore that it advises must follow."""
         if not (self._site.has_outage or self._site.has_rows(self._rows)):
             advice = (await self._site.control.run(line)).warnings[0]
-            self._has_run_empty = True
             await asyncio.sleep(2 * PAUSE_S)
-            if refusal := await self._follow(advice, service):  # a singleton still waits for its silent node
+            if refusal := await self._follow(advice, service):  # the service is stopped, or waits for its silent node
                 await self._follow(refusal, service)
                 await asyncio.sleep(2 * PAUSE_S)
                 await self._follow(advice, service)

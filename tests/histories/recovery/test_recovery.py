@@ -31,7 +31,6 @@ SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass")
 UPLOADS = History(("upload", "upload", "days_pass", "recovery"), False, app=WHOLE_APP)
 # A change of the steps changes what a seed draws. The tests `test_the_seeds_find_*` then fail: choose other seeds
 SLOW_DISK_SEED = 6
-RELEASED_SINGLETON_SEED = 435
 UNREACHABLE_TARGET_SEED = 1904  # its restored state lists no backup
 SAMPLE = [
     SETTLED_FORK,
@@ -94,8 +93,17 @@ def test_a_random_history_draws_only_possible_steps() -> None:
     assert (violation, len(done)) == ("", len(history.steps))
 
 
-@pytest.mark.parametrize("seed", [SLOW_DISK_SEED, UNREACHABLE_TARGET_SEED, RELEASED_SINGLETON_SEED])
+@pytest.mark.parametrize("seed", [SLOW_DISK_SEED, UNREACHABLE_TARGET_SEED])
 def test_a_random_history_with_an_outage_breaks_no_rule(seed: int) -> None:
+    assert simulate(make_history(seed))[0] == ""
+
+
+def test_a_restore_right_after_an_outage_of_the_only_target_takes_the_newest_moment() -> None:
+    assert simulate(make_history(1761))[0] == ""
+
+
+@pytest.mark.parametrize("seed", [435, 1551], ids=["singleton", "stopped"])
+def test_the_restore_of_a_released_volume_names_the_step_that_it_needs(seed: int) -> None:
     assert simulate(make_history(seed))[0] == ""
 
 

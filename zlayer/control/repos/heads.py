@@ -1,4 +1,4 @@
-"""Asks a repository for the head of its branch, by a child process without privileges."""
+"""Asks a repository for the head of its branch, usually by git as a child process without privileges."""
 
 import os
 import shutil
@@ -6,6 +6,7 @@ import tempfile
 from pathlib import Path
 
 from zlayer.base.process import run
+from zlayer.control.repos.https_heads import read_https_head
 from zlayer.control.repos.job_spec_core import NOBODY
 from zlayer.errors import ProcessFailedError
 from zlayer.model.repos import git_core
@@ -28,6 +29,8 @@ async def read_head(repo: RepoRecord, access: GitAccess, scratch: Path, node: st
     """Return the commit. `scratch`: a folder in memory that only root can enter. Raises OSError."""
     if missing := list_missing_programs():
         return git_core.describe_missing_programs(node, missing)
+    if head := await read_https_head(access, repo.branch):
+        return head
     with tempfile.TemporaryDirectory(dir=scratch) as folder:
         _write_access(Path(folder), access)
         env = git_core.make_environment(access, ".", os.environ.get("PATH", os.defpath)) | {"GIT_DIR": "none"}
@@ -38,7 +41,7 @@ async def read_head(repo: RepoRecord, access: GitAccess, scratch: Path, node: st
             return git_core.describe_silence(access, git_core.LIST_S)
     if done.code != 0:
         return git_core.explain_failure(done.stderr.decode(errors="replace"), access, repo.name, repo.branch)
-    head = git_core.read_heads(done.stdout.decode(errors="replace")).get(repo.branch)
+    head = git_core.read_heads(done.stdout.decode(errors="replace")).get(repo.branch, "")
     return head or git_core.describe_missing_branch(access, repo.name, repo.branch)
 
 

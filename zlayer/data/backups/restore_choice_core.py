@@ -75,7 +75,10 @@ def choose_by_volume(deployment: str, own: Holdings, others: Sequence[Holdings],
 
 def choose_default(own: Holdings, readable: Collection[str], *, is_waiting: bool) -> Source | None:
     """Return which of its own sources a service gets if a restore names none. `readable`: the targets that work."""
-    return choose_own_source(own.at_targets(readable)) if is_waiting else choose_restore(own)
+    if not is_waiting:
+        return choose_restore(own)
+    # A target counts as unreadable until its next listing, although a restore may reach it again
+    return choose_own_source(own.at_targets(readable)) or choose_own_source(own)
 
 
 def advise_earlier_data(own: Holdings, others: Sequence[Holdings], restored: DataBackup) -> tuple[str, ...]:

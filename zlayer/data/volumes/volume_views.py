@@ -70,6 +70,9 @@ class VolumeViews:
                 return (
                     f"if {name} is switched off, let {user.name} start elsewhere, and repeat: zlayer node lost {name}"
                 )
+        services = _services_of(self._cache, self._tables).get((key[0], key[1]), [])
+        if services and not self.users(key):
+            return f"start its service on an empty volume, and repeat the command: zlayer start {services[0]}"
         return f"let a service that uses it start, and repeat the command; zlayer why {key[0]} shows what it waits for"
 
     def users(self, key: VolumeKey) -> Sequence[Allocation]:

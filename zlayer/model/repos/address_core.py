@@ -35,6 +35,12 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
         return self.path.rstrip("/").removesuffix("/.git").removesuffix(".git").rpartition("/")[2]
 
     @property
+    def authority(self) -> str:
+        """The host with its port, as in a URL."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}" if self.port else host
+
+    @property
     def place(self) -> tuple[str, str]:
         """Equal for the addresses of one repository by ssh and by HTTPS."""
         return self.host.lower(), self.path.strip("/").removesuffix(".git").lower()

@@ -18,7 +18,7 @@ PROGRAMS = {"git": "git", "git-lfs": "git-lfs", "ssh": "openssh-client"}  # with
 LIST_S = 30.0  # for the heads of a repository
 SILENT_S = 60  # a transfer that stalls for so long has failed
 _COMMIT = re.compile("[0-9a-f]{40}|[0-9a-f]{64}")
-_TOKEN_USER = "x-access-token"  # noqa: S105  (GitHub, GitLab and Gitea accept any name with a personal token)
+TOKEN_USER = "x-access-token"  # noqa: S105  (GitHub, GitLab and Gitea accept any name with a personal token)
 _SSH_OPTIONS = (
     *("BatchMode=yes", "IdentitiesOnly=yes", "IdentityAgent=none", "UpdateHostKeys=no", "CheckHostIP=no"),
     *("StrictHostKeyChecking=yes", "GlobalKnownHostsFile=/dev/null", "LogLevel=ERROR", "ConnectTimeout=20"),
@@ -57,9 +57,8 @@ def list_access_files(access: GitAccess) -> dict[str, str]:
     files = {"key": access.key, "hosts": access.known_hosts, "authorities": access.authorities, "credentials": ""}
     if access.token:
         address = parse_address(access.url)
-        host = f"[{address.host}]" if ":" in address.host else address.host
-        port = f":{address.port}" if address.port else ""
-        files["credentials"] = f"https://{address.user or _TOKEN_USER}:{quote(access.token, safe='')}@{host}{port}\n"
+        login = f"{address.user or TOKEN_USER}:{quote(access.token, safe='')}"
+        files["credentials"] = f"https://{login}@{address.authority}\n"
     return files
 
 
