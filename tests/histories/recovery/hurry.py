@@ -114,8 +114,8 @@ class Hurry:
                         await self._type(f"start shop/{name}")
             case ["volume", "release", _] if not self._is_waiting(f"shop/{database}"):
                 await self._release_lost(line, f"shop/{database}")
-            case ["restore", service, "--undo"] if service == f"shop/{database}" and not self._is_waiting(service):
-                pass  # it would return, as asked, to other rows: those before an upgrade, or none after a release
+            case ["restore", service, "--undo"] if not self._is_waiting(service):
+                pass  # it would return, as asked, to other data: that before an upgrade, or none before a recovery
             case ["restore", service] if service != "--all":
                 if self._is_waiting(service) or service != f"shop/{database}":  # a dump lacks the rows since
                     await self._type(line)
