@@ -22,7 +22,7 @@ from machines.server_pair import ServerPair
 from machines.steps import step
 
 CACHE = ROOT / "build" / "server"
-OF_README = ("readme", "hardened", "builder")
+OF_README = ("readme", "hardened", "oracle", "builder")
 ONLY_ON = {
     "upgrade": (OLDEST_ON,),
     **dict.fromkeys(OF_README, ("bookworm", "trixie")),

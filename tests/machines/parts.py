@@ -7,6 +7,7 @@ from machines.by_ssh import add_by_ssh
 from machines.disks import OLDEST
 from machines.hardened import follow_readme_on_hardened_server
 from machines.machine import Server, identity
+from machines.oracle import follow_readme_behind_iptables
 from machines.other_software import change_to_containerd, run_with_docker, run_with_ufw, use_small_mtu
 from machines.readme import follow_readme
 from machines.releases import ROOT
@@ -160,5 +161,6 @@ PARTS: dict[str, Callable[[ServerPair], None]] = {
     "ssh": add_by_ssh,
     "readme": follow_readme,
     "hardened": follow_readme_on_hardened_server,
+    "oracle": follow_readme_behind_iptables,
     "builder": build_on_server,
 }

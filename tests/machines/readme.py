@@ -11,6 +11,7 @@ import json
 import os
 import pty
 import re
+import shlex
 import shutil
 import ssl
 import subprocess
@@ -37,6 +38,7 @@ from machines.steps import step, step_with_cpu
 ADDRESS, HOST = "203.0.113.5", "shop.example.com"  # as in the README
 LAPTOP = "10.0.2.2"  # the server's address for the laptop's loopback interface
 REGISTRY_PORT = 5000
+PUBLIC_PORTS = (22, 80, 443)
 READY = 'ready. Context "prod" leads there, by ssh'
 CURL = f"curl -fsS --cacert ~/root.pem https://{HOST}/"
 # `zlayer ship` waits 30 s for the certificate, by the laptop's clock.
@@ -98,16 +100,19 @@ class Terminal:
         (home / "ssh_config").write_text(f"IdentityFile {home}/key\n{known}")
         (home / "hosts").write_text(f"127.0.0.1 localhost\n{ADDRESS} {HOST}\n")
 
-    def type(self, command: str) -> str:
-        """Run a command that must succeed, and return its output."""
+    def type(self, command: str, answers: Sequence[str] = ()) -> str:
+        """Run a command that must succeed, and return its output. With `answers` to its questions, the output goes to
+        a terminal, too."""
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("ZLAYER_", "XDG_", "PYTHON"))
         }
         own = {"HOME": str(self.home), "PATH": f"{self.home}/.local/bin:{self.variables['PATH']}"}
-        script = f"mount --bind ~ /etc/ssh && mount --bind ~/hosts /etc/hosts && {command}"
+        typed = shlex.join(["script", "-qec", command, os.devnull]) if answers else command
+        script = f"mount --bind ~ /etc/ssh && mount --bind ~/hosts /etc/hosts && {typed}"
         began = time.monotonic()
         ours, theirs = pty.openpty()  # without a terminal, a login may not take as long as on an emulated server
         try:
+            os.write(ours, "".join(f"{answer}\n" for answer in answers).encode())
             done = subprocess.run(
                 ["unshare", "--mount", "bash", "-c", script],
                 cwd=self.home / "zlayer",
@@ -220,7 +225,7 @@ def surroundings(terminal: Terminal, server: Server, disk: Path) -> Iterator[Non
         with step("the server boots"):
             server.copy(disk)
             server.run_off(SURROUNDINGS, home, ACME=authority.directory.replace("127.0.0.1", LAPTOP))
-            server.start_in_own_network((22, 80, 443))
+            server.start_in_own_network(PUBLIC_PORTS)
             server.wait_for_boot()
         yield
 

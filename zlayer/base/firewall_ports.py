@@ -12,6 +12,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from zlayer.base.firewall_rules import LINKS, OWN_CHAIN
+from zlayer.base.firewall_saving import Saving, write_advice
 
 Port: TypeAlias = tuple[str, int]  # tcp or udp, and the number
 _Table: TypeAlias = tuple[str, str]  # family and name
@@ -108,15 +109,24 @@ class InputChains:
         return "iptables" if chain["table"] == "filter" and chain["name"].isupper() else "nft"
 
 
-def describe_closed_ports(closed: Sequence[ClosedPorts]) -> str:
+def describe_closed_ports(closed: Sequence[ClosedPorts], saving: Saving = Saving()) -> str:
     """Return which ports are closed, and after "; try: " the commands that open them; empty if none is closed."""
     if not closed:
         return ""
+    return write_advice(describe_drops(closed), list_port_commands(closed), {chain.owner for chain in closed}, saving)
+
+
+def describe_drops(closed: Sequence[ClosedPorts]) -> str:
+    """Return which chains close which ports."""
     ports = sorted({port for chain in closed for port in chain.ports})
     names = ", ".join(f"{number}/{protocol}" for protocol, number in ports)
     chains = ", ".join(chain.chain for chain in closed)
-    commands = dict.fromkeys(command for chain in closed for command in _commands(chain))
-    return f"the machine's firewall ({chains}) drops visitors of port {names}; try: {'; '.join(commands)}"
+    return f"the machine's firewall ({chains}) drops visitors of port {names}"
+
+
+def list_port_commands(closed: Sequence[ClosedPorts]) -> list[str]:
+    """Return the shell commands that open the ports, for the program that manages each chain."""
+    return list(dict.fromkeys(command for chain in closed for command in _commands(chain)))
 
 
 def parse_closed_ports(text: str) -> list[Port]:

@@ -115,6 +115,11 @@ def build_rule_removal(ruleset: Iterable[Mapping[str, Any]], links: str) -> str:
 
 
 def suggest_commands(chains: Sequence[BlockingChain], ranges: Sequence[str] = (RANGE4, RANGE6)) -> str:
+    """Return the commands of `list_chain_commands` as one line."""
+    return "; ".join(list_chain_commands(chains, ranges))
+
+
+def list_chain_commands(chains: Sequence[BlockingChain], ranges: Sequence[str] = (RANGE4, RANGE6)) -> list[str]:
     """Return the shell commands with which a user can let containers pass, for the program that manages each chain."""
     commands: dict[str, None] = {}
     for chain in chains:
@@ -131,7 +136,7 @@ def suggest_commands(chains: Sequence[BlockingChain], ranges: Sequence[str] = (R
         else:
             for key in ("iifname", "oifname") if chain.hook == "forward" else ("iifname",):
                 commands[f"nft insert rule {chain} {key} '{LINKS}*' accept"] = None
-    return "; ".join(commands)
+    return list(commands)
 
 
 class _OtherTables:

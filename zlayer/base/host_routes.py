@@ -1,7 +1,8 @@
 """Decides which routes of other programs take addresses from containers, and which address ranges are free. Pure."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import Any
 
 import msgspec
 
@@ -10,6 +11,9 @@ from zlayer.base.firewall_rules import RANGE4, RANGE6
 # In the order of preference. Rarely used in homes, offices and clouds.
 SUGGESTED4 = (RANGE4, "172.29.0.0/16", "10.83.0.0/16", "172.23.0.0/16", "192.168.224.0/20", "100.115.0.0/16")
 SUGGESTED6 = (RANGE6, "fd7a:6c61:7966::/48", "fd7a:6c61:7967::/48")
+OWN_ROUTES, OWN_LINKS = "99", ("zlv", "zlm")  # as in zlayer/node/network/layout.py
+UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints them
+MAIN = "254"  # the main routing table, in the same form
 
 
 class HostRoute(msgspec.Struct, frozen=True):
@@ -21,6 +25,16 @@ class HostRoute(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.prefix} dev {self.link}"
+
+
+def select_other_routes(routes: Iterable[Mapping[str, Any]]) -> list[HostRoute]:
+    """Return the routes of programs other than zlayer, except default routes. `routes`: as `ip -N -j route` lists."""
+    return [
+        HostRoute(ip_network(route["dst"], strict=False), route.get("dev", "?"), route.get("table", MAIN) == MAIN)
+        for route in routes
+        if route["dst"] != "default" and route.get("type", UNICAST) in (UNICAST, LOCAL)
+        if route.get("protocol") != OWN_ROUTES and not route.get("dev", "").startswith(OWN_LINKS)
+    ]
 
 
 def find_conflicts(address_range: str, routes: Collection[HostRoute]) -> list[HostRoute]:

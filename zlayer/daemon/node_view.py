@@ -48,8 +48,8 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks[VISITORS] = f"{avoided}; try: zlayer node ls"
     if firewalls := node.network.firewall_problem:
         checks["firewalls"] = firewalls
-    if closed := describe_closed_ports(node.network.find_closed_ports(node.dataplane.public_ports)):
-        checks["public ports"] = closed
+    if closed := node.network.find_closed_ports(node.dataplane.public_ports):
+        checks["public ports"] = describe_closed_ports(closed, node.network.firewall_saving)
     if node.record.role == "server" and (unstored := failing_loops(UNSTORED_S).get("stats reports")):
         checks["store writes"] = unstored
     elif loops := failing_loops(node.config.notices.degraded_after_s):

@@ -9,15 +9,15 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
-from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from zlayer.base.firewall_ports import InputChains, describe_closed_ports, parse_closed_ports
-from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
-from zlayer.base.host_routes import HostRoute, find_conflicts
+from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, list_chain_commands
+from zlayer.base.firewall_saving import READ_SAVING, SAVE, Saving, explain_saving, read_saving, write_advice
+from zlayer.base.host_routes import OWN_LINKS, HostRoute, find_conflicts, select_other_routes
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.base.privileges import CGROUP_ROOT, find_missing_privileges
 from zlayer.base.routed_families import read_routed_families
@@ -30,9 +30,6 @@ MIN_OPEN_FILES = 16_384
 CONTROLLERS = frozenset({"cpu", "memory", "pids"})
 COMMAND_TIMEOUT_S = 10.0
 DNS_PORT = 53
-OWN_ROUTES, OWN_LINKS = "99", ("zlv", "zlm")  # as in zlayer/node/network/layout.py
-UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints them
-MAIN = "254"  # the main routing table, in the same form
 KERNEL_COMMAND_LINE = Path("/proc/cmdline")
 PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
 CONNTRACK = Path("/proc/sys/net/netfilter")
@@ -203,8 +200,16 @@ def _firewalls(ranges: Sequence[str]) -> Finding:
         return Finding(name, True, "not checked")  # the finding `nftables` says why
     has_own_chain = any(entry.get("chain", {}).get("name") == OWN_CHAIN for entry in ruleset)
     closed = [chain for chain in find_blocking_chains(ruleset, ranges) if chain.is_final or has_own_chain]
-    text = f"{', '.join(map(str, closed))}: drop what containers send" if closed else "let containers' packets pass"
-    return _finding(name, not closed, text + _flush_note(), suggest_commands(closed, ranges))
+    saving = _read_saving()
+    if closed:
+        problem = f"{', '.join(map(str, closed))}: drop what containers send"
+        advice = write_advice(problem, list_chain_commands(closed, ranges), {chain.owner for chain in closed}, saving)
+        text, _, fix = advice.partition("; try: ")
+        return Finding(name, False, text + _flush_note(), fix)
+    if saving.is_due:
+        remarks = ["rules for zlayer are lost at the next boot", *explain_saving({"iptables"}, saving)]
+        return Finding(name, True, "; ".join(remarks) + _flush_note(), advice=SAVE)
+    return Finding(name, True, "let containers' packets pass" + _flush_note())
 
 
 def check_open_port(name: str, port: int) -> Finding:
@@ -215,7 +220,7 @@ def check_open_port(name: str, port: int) -> Finding:
         return Finding(name, True, "not checked")
     inputs = (InputChains(ruleset, family) for family in read_routed_families())
     closed = dict.fromkeys(chain for chains in inputs for chain in chains.find_closed([("tcp", port)]))
-    finding = _ports_finding(describe_closed_ports(list(closed)))
+    finding = _ports_finding(describe_closed_ports(list(closed), _read_saving()))
     return Finding(name, True, finding.found, advice=finding.fix)
 
 
@@ -225,7 +230,7 @@ def recheck_ports(problem: str) -> Finding:
     ruleset = _read_ruleset()
     if ruleset:
         inputs = InputChains(ruleset, read_routed_families()[0])
-        problem = describe_closed_ports(inputs.find_closed(parse_closed_ports(problem)))
+        problem = describe_closed_ports(inputs.find_closed(parse_closed_ports(problem)), _read_saving())
     return _ports_finding(problem)
 
 
@@ -245,6 +250,10 @@ def _read_ruleset() -> list[Mapping[str, Any]] | None:
         return list(json.loads(text)["nftables"]) if code == 0 else []
     except (ValueError, KeyError):
         return []
+
+
+def _read_saving() -> Saving:
+    return read_saving(_run("/bin/sh", "-c", READ_SAVING)[1])
 
 
 def _connection_table() -> Finding:
@@ -275,12 +284,7 @@ def read_other_routes() -> list[HostRoute]:
     for family in ("-4", "-6"):
         code, text = _run(ip, "-N", "-j", family, "route", "show", "table", "all") if ip is not None else (-1, "")
         routes += json.loads(text or "[]") if code == 0 else []
-    return [
-        HostRoute(ip_network(route["dst"], strict=False), route.get("dev", "?"), route.get("table", MAIN) == MAIN)
-        for route in routes
-        if route["dst"] != "default" and route.get("type", UNICAST) in (UNICAST, LOCAL)
-        if route.get("protocol") != OWN_ROUTES and not route.get("dev", "").startswith(OWN_LINKS)
-    ]
+    return select_other_routes(routes)
 
 
 def _addresses(ranges: Sequence[str]) -> Finding:

@@ -79,6 +79,7 @@ def add(
     with sudo without a password. Keys, jump hosts and aliases come from your ssh. After a failure, type the same
     command again: it continues where it stopped. It also upgrades a machine with an older release or another build.
 
+    If the server's firewall is closed, the commands that open it are shown first. At a terminal, a yes runs them.
     At the end, a test container starts there, and is requested from here at the public ports. A closed port is a
     warning. A machine behind NAT gets the address that worked as its setting `advertise`, unless you have set that.
 

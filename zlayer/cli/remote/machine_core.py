@@ -10,6 +10,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.cli.cluster.upgrade_core import release_key
+from zlayer.cli.remote.machine_firewall_core import write_remote_command
 from zlayer.errors import (
     ConfigError,
     ConflictError,
@@ -222,10 +223,8 @@ def explain_closed_ports(visits: Sequence[Visit], firewall: str, login: str, *, 
     if not command:
         cause = f"{first.problem}; no rule of the machine's own firewall was found that drops them"
         fix = f"open {' and '.join(f'{port}/tcp' for port in ports)} in the provider's firewall, or in the router"
-    elif re.fullmatch(r"[\w ,/-]+", command):
-        fix = f"{login} {'sudo ' * has_sudo}{command}"
     else:
-        fix = f"{login} {shlex.quote(shlex.join(['sudo', 'sh', '-c', command]) if has_sudo else command)}"
+        fix = write_remote_command(command, login, has_sudo=has_sudo)
     return (
         f"warning: visitors do not reach port {' and '.join(map(str, ports))} at {first.address}\n"
         f"  why: {cause}\n  try: {fix}\n"

@@ -43,7 +43,7 @@ def ask_for_terms(setup: MachineSetup) -> None:
 
 def offer_builds(setup: MachineSetup, cluster: ApiClient) -> None:
     """Offer to make a new cluster's server a builder, if this machine cannot build."""
-    if _is_script() or any(map(shutil.which, PROGRAMS)) or cluster.deployments():
+    if is_script() or any(map(shutil.which, PROGRAMS)) or cluster.deployments():
         return
     if not any(LABEL in node.labels for node in cluster.nodes()) and click.confirm(BUILDS, prompt_suffix=" "):
         setup.label({LABEL: "yes"})
@@ -63,7 +63,7 @@ def equip_builder(setup: MachineSetup, labels: dict[str, str]) -> None:
 def offer_messages_and_backups(cluster: ApiClient) -> None:
     """Offer the targets that a cluster without deployments lacks. A script is not asked, even if it has a terminal as
     its input."""
-    if _is_script() or cluster.deployments():
+    if is_script() or cluster.deployments():
         return
     context = click.get_current_context()
     context.find_root().obj["client"] = cluster  # `connect` returns it to the commands below
@@ -81,7 +81,8 @@ def offer_messages_and_backups(cluster: ApiClient) -> None:
             _repeat_until_accepted(ask)
 
 
-def _is_script() -> bool:
+def is_script() -> bool:
+    """Return whether no person reads and answers questions."""
     return not (sys.stdin.isatty() and sys.stdout.isatty()) or bool(os.environ.get("ZLAYER_AUTO_CONFIRM"))
 
 

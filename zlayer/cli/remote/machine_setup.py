@@ -16,6 +16,7 @@ import msgspec
 
 from zlayer.cli.remote.builder_script import EQUIP_BUILDER
 from zlayer.cli.remote.machine_core import INSPECT, PROCESSORS, Node, read_inspection
+from zlayer.cli.remote.machine_firewall_core import PATH, READ_FIREWALL
 from zlayer.cli.remote.release import SOURCE, Archive, ReleaseSource
 from zlayer.cli.remote.ssh_shell import SshShell
 from zlayer.errors import ConfigError, ProcessFailedError
@@ -154,6 +155,14 @@ class MachineSetup:
         if not is_started:
             self._shell.run(f"{_LOCK}{shlex.quote(self._program)} setup --yes 9>&-")
         self.machine = msgspec.structs.replace(self.machine, version=self.version, archive=self.archive.sha256)
+
+    def read_firewall(self) -> str:
+        """Return the output of READ_FIREWALL. Needs no zlayer on the machine."""
+        return self._shell.run(READ_FIREWALL)
+
+    def change_firewall(self, commands: Sequence[str]) -> None:
+        """Run the commands until one fails."""
+        self._shell.run(f"{PATH}\n{' && '.join(commands)}")
 
     def allow_user(self) -> None:
         """Let the login's user open the node's socket. The node gives the socket to the group when it starts."""

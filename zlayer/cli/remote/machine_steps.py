@@ -2,7 +2,7 @@
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 
@@ -24,6 +24,7 @@ from zlayer.cli.remote.machine_core import (
     explain_closed_ports,
     is_older_there,
 )
+from zlayer.cli.remote.machine_firewall import check_firewall
 from zlayer.cli.remote.machine_questions import ask_for_terms, equip_builder, offer_builds, offer_messages_and_backups
 from zlayer.cli.remote.machine_setup import MachineSetup
 from zlayer.cli.remote.machine_trip import running_test_site, visit_ports
@@ -82,6 +83,7 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
         if node is not None and is_older:
             with closing(ApiClient(transport_to((url,), "", ""))) as earlier:
                 _check_turn(earlier, node.node, setup.version)
+        check_firewall(setup, _list_public_ports(setup, ports), starts_cluster=node is None)
         if node is None:
             setup.write_settings({**options.ports, **({"node": options.name} if options.name else {})})
         if setup.machine.user != "root":
@@ -119,12 +121,14 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
     settings = {setting.name: setting for setting in cluster.get("/api/v1/settings", list[SettingView])}
     with MachineSetup(url, source) as setup:
         _say(setup, describe_machine(setup.machine))
-        check_machine(setup.machine, [int(str(settings[name].value)) for name in PORTS])
+        ports = [int(str(settings[name].value)) for name in PORTS]
+        check_machine(setup.machine, ports)
         is_older = is_older_there(setup.machine, setup.version)
         _warn_of_folder_targets(cluster)
         own = setup.machine.node
         member = next((node for node in nodes if own is not None and node.id == own.id), None)
         if member is not None:
+            check_firewall(setup, ports, starts_cluster=False)
             _update_member(setup, options, cluster, member, is_older=is_older)
             _try_machine(setup, cluster, member.name)
             if member.role == "server":
@@ -132,6 +136,7 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
             _say(setup, f"is {member.name} in {context_name}")
             return
         _check_servers(nodes, setup.version)
+        check_firewall(setup, ports, starts_cluster=False)
         if options.is_server:
             _prepare_server(setup, cluster, nodes)
             setup.write_settings(
@@ -149,6 +154,15 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         _try_machine(setup, cluster, name)
         if options.is_server:
             _remember_server(setup, cluster, name, context_name)
+
+
+def _list_public_ports(setup: MachineSetup, chosen: Mapping[str, int]) -> list[int]:
+    """Return the ports for HTTP and HTTPS: a running node keeps its own."""
+    if setup.machine.node is not None:
+        with suppress(ZlayerError):  # the first releases cannot list their settings
+            settings = setup.read_settings()
+            return [int(str(settings[name].value)) for name in PORTS]
+    return [chosen[name] for name in PORTS]
 
 
 def _warn_of_folder_targets(cluster: ApiClient) -> None:

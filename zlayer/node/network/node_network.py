@@ -11,6 +11,7 @@ from pathlib import Path
 from zlayer.base.clock import Clock
 from zlayer.base.files import remove_with_temporaries
 from zlayer.base.firewall_ports import ClosedPorts, Port
+from zlayer.base.firewall_saving import Saving
 from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import Paths
 from zlayer.config import NetworkConfig
@@ -74,6 +75,11 @@ class NodeNetwork:
     def firewall_problem(self) -> str:
         """Return which firewall chains drop packets of containers, and the command that opens them; empty: none."""
         return self._firewalls.problem
+
+    @property
+    def firewall_saving(self) -> Saving:
+        """Return how new rules of iptables are saved on this machine."""
+        return self._firewalls.saving
 
     def find_closed_ports(self, ports: Iterable[Port]) -> tuple[ClosedPorts, ...]:
         """Return the chains of other firewalls that drop all visitors of some of these ports."""

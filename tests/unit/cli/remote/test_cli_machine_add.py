@@ -250,7 +250,8 @@ def test_only_a_public_address_in_front_is_stored(own: list[str], reached: str, 
     [
         ("", "open 443/tcp in the provider's firewall, or in the router"),
         ("drops; try: ufw allow 80,443/tcp", "ssh bob@web-1 sudo ufw allow 80,443/tcp"),
-        ("drops; try: a && b", """ssh bob@web-1 'sudo sh -c '"'"'a && b'"'"''"""),
+        ("drops; try: a && b", """ssh bob@web-1 "sudo sh -c 'a && b'\""""),
+        ("drops; try: a $b", """ssh bob@web-1 'sudo sh -c '"'"'a $b'"'"''"""),
     ],
 )
 def test_a_closed_port_is_named_with_the_command_that_opens_it(firewall: str, fix: str) -> None:

@@ -3,12 +3,14 @@
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from zlayer.base import firewall_rules, process
 from zlayer.base.firewall_ports import ClosedPorts, InputChains, Port
+from zlayer.base.firewall_saving import FOLDER, READ_SAVING, Saving, read_saving, write_advice
 from zlayer.base.routed_families import read_routed_families
 from zlayer.errors import ProcessFailedError
 from zlayer.node.network.firewall import nft
@@ -28,6 +30,7 @@ class OtherFirewalls:
         self._open_at: int | None = None  # nftables generation in which every chain was open
         self.docker_bridges: tuple[str, ...] = ()  # as of the last `open`
         self.problem = ""  # chains that still drop containers' packets, and the command that opens them; empty: none
+        self.saving = Saving()  # as of the last `open`
         self._inputs = InputChains(())
         self._closed: tuple[frozenset[Port], tuple[ClosedPorts, ...]] | None = None  # the last question and answer
 
@@ -47,6 +50,7 @@ class OtherFirewalls:
         if now is not None and now == self._open_at:
             return []
         ruleset = await self._ruleset()
+        self.saving = await self._read_saving()
         # Where IPv4 works, a firewall that closes only IPv6 may be intended; `doctor` warns of it
         self._inputs, self._closed = InputChains(ruleset, read_routed_families()[0]), None
         self.docker_bridges = firewall_rules.find_docker_bridges(ruleset)
@@ -64,8 +68,9 @@ class OtherFirewalls:
         closed = [chain for chain in find_blocking_chains if str(chain) not in changed]
         self.problem = ""
         if closed:
-            names, command = ", ".join(map(str, closed)), firewall_rules.suggest_commands(closed, self._ranges)
-            self.problem = f"{names}: these firewall chains drop packets of containers; try: {command}"
+            problem = f"{', '.join(map(str, closed))}: these firewall chains drop packets of containers"
+            commands = firewall_rules.list_chain_commands(closed, self._ranges)
+            self.problem = write_advice(problem, commands, {chain.owner for chain in closed}, self.saving)
         return [OpenChain(name) for name in changed]
 
     async def close(self) -> None:
@@ -73,6 +78,15 @@ class OtherFirewalls:
         text = firewall_rules.build_rule_removal(await self._ruleset(), self._layout.link_prefix)
         if text:
             await nft.load(text, timeout_s=self._timeout_s)
+
+    async def _read_saving(self) -> Saving:
+        if not await asyncio.to_thread(Path(FOLDER).exists):
+            return Saving()
+        try:
+            done = await process.run(["/bin/sh", "-c", READ_SAVING], timeout_s=self._timeout_s, check=False)
+        except ProcessFailedError:  # timeout
+            return self.saving
+        return read_saving(done.stdout.decode(errors="replace"))
 
     async def _ruleset(self) -> list[Mapping[str, Any]]:
         """Return the rules of all other tables with an input or forward hook; empty if there are none."""
