@@ -178,6 +178,18 @@ static struct name_match find_alias(const struct zl_names *n, struct zl_querier 
     return (struct name_match){.subject = is_found ? IS_SERVICE : IS_FOREIGN, .service = s};
 }
 
+/* Look up a public host for which a resolver would answer with a loopback address (zl/names.h). */
+static struct name_match find_own_host(const struct zl_names *n, const struct zl_dns_query *q) {
+    const struct zl_names_service *s = NULL;
+    if ((q->type == ZL_DNS_A || q->type == ZL_DNS_AAAA) && q->label_count > 1) {
+        const char *reserved = q->type == ZL_DNS_A ? "_hosts4" : "_hosts6";
+        uint32_t deployment = zl_names_find_deployment(n, zl_str_of((const uint8_t *)reserved, strlen(reserved)));
+        if (deployment != ZL_NAMES_NONE)
+            s = zl_names_find_service(n, zl_str_of(q->name + 1, q->name_bytes - 2u), deployment);
+    }
+    return (struct name_match){.subject = s != NULL ? IS_ALL : IS_FOREIGN, .service = s};
+}
+
 /* -- reverse names of addresses (RFC 1035 §3.5, RFC 3596 §2.5) -- */
 
 static bool read_ip4(const struct zl_dns_query *q, uint8_t ip[16]) {
@@ -349,6 +361,8 @@ size_t zl_names_answer(const struct zl_names *n, struct zl_querier querier, cons
         match = find_alias(n, querier, q);
     if (match.subject == IS_FOREIGN)
         match.subject = find_reserved_name(q);
+    if (match.subject == IS_FOREIGN && querier.kind == ZL_QUERIER_CONTAINER && !is_enclosed)
+        match = find_own_host(n, q);
     if (match.subject == IS_FOREIGN && !is_enclosed)
         return 0;
     if (match.subject == IS_FOREIGN)

@@ -192,6 +192,25 @@ ZL_TEST(an_alias_may_have_dots_and_an_enclosed_client_asks_no_resolver) {
     example = &ZL_NAMES_EXAMPLE;
 }
 
+ZL_TEST(only_containers_get_the_addresses_of_an_own_host_and_only_those_of_its_version) {
+    struct zl_names_example changed = ZL_NAMES_EXAMPLE;
+    memcpy(changed.strings + 16, "_hosts4", 7);
+    changed.deployments[1] = (struct zl_names_deployment){16, 7};
+    memcpy(changed.strings + changed.services[2].name_offset, "a\1b", 3);
+    ZL_REQUIRE(zl_names_check((const void *)&changed, ZL_NAMES_EXAMPLE_BYTES));
+    example = &changed;
+    check_reply(SHOP, "A.b", ZL_DNS_A, "0 10.200.1.20");
+    check_reply(SHOP, "a.b", ZL_DNS_AAAA, "ask");
+    check_reply(SHOP, "a.b", 15, "ask"); /* MX */
+    check_reply(SHOP, "x.a.b", ZL_DNS_A, "ask");
+    check_reply(MACHINE, "a.b", ZL_DNS_A, "ask");
+    changed.services[2].replica_count = 0;
+    check_reply(SHOP, "a.b", ZL_DNS_A, "0");
+    changed.clients[0].networks[0] |= ZL_NAMES_CLIENT_ENCLOSED;
+    check_reply(SHOP, "a.b", ZL_DNS_A, "3");
+    example = &ZL_NAMES_EXAMPLE;
+}
+
 /* Build a section of one deployment with one service of `count` replicas. */
 static uint8_t *many_replicas(uint32_t count, size_t *bytes) {
     struct zl_names_header header = {.version = ZL_NAMES_VERSION, .deployment_count = 1, .service_count = 1};

@@ -5,7 +5,10 @@
  * The section is a header, then arrays without gaps, in the order of their counts in the header, then the strings. All
  * numbers are little-endian, and unused fields are 0. Another process writes the section. zl_names_check (dns/names.h)
  * validates it once; afterwards every index and string can be used without a check. Strings are single labels in lower
- * case. In a service's name, a length byte may separate further labels, as in a query. */
+ * case. In a service's name, a length byte may separate further labels, as in a query.
+ *
+ * The deployments `_hosts4` and `_hosts6` are reserved. Each of their services is a public host, and its replicas are
+ * the A or AAAA records that containers get in place of a resolver's answer. */
 #ifndef ZL_NAMES_H
 #define ZL_NAMES_H
 

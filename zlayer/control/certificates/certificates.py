@@ -67,7 +67,7 @@ class Certificates:
         renewal_info = RenewalInfo(tables, cache, election, clock, settings, limits)
         approvals = Approvals(tables, clock, settings, limits)
         self._on_demand = OnDemand(tables, cache, approvals, clock, settings, limits)
-        probe = probe or NetworkProbe(config.http_port, limits)
+        probe = probe or NetworkProbe(config.http_port, limits, has_own_authority=bool(settings.directory))
         self._issuer = Issuer(
             tables,
             cache,

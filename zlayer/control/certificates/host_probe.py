@@ -6,7 +6,7 @@ import errno
 import importlib
 import ipaddress
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http import HTTPStatus
 from typing import Protocol
 
@@ -31,9 +31,12 @@ class HostProbe(Protocol):
 
 
 class NetworkProbe:
-    """Asks the name servers of /etc/resolv.conf. Ignores /etc/hosts and proxies, which the authority does not use."""
+    """Asks the zone's own name servers, and those of /etc/resolv.conf if these do not answer. Ignores proxies, which
+    the authority does not use."""
 
-    def __init__(self, http_port: int, limits: CertificateLimits) -> None:
+    def __init__(self, http_port: int, limits: CertificateLimits, *, has_own_authority: bool = False) -> None:
+        """`has_own_authority`: the authority may know internal names, which only the machine's resolver has."""
+        self._has_own_authority = has_own_authority
         self._ports = sorted({HTTP_PORT, http_port})  # a router may forward port 80 to the nodes' port
         self._timeout_s = limits.check_timeout_s
 
@@ -52,26 +55,39 @@ class NetworkProbe:
 
     async def _resolve(self, host: str) -> Sequence[str] | None:
         # Imported here: it takes megabytes and tenths of a second, and most servers never have a failed order.
-        await asyncio.to_thread(importlib.import_module, "dns.asyncresolver")
+        await asyncio.to_thread(importlib.import_module, "zlayer.control.certificates.zone_lookup")
         import dns.asyncresolver
         import dns.exception
         import dns.resolver
 
-        async def read_records(kind: str) -> list[str] | None:
+        from zlayer.control.certificates.zone_lookup import ZoneLookup
+
+        server_timeout_s = self._timeout_s / 3
+
+        async def ask_zone(kind: str) -> list[str] | None:
+            try:
+                async with asyncio.timeout(self._timeout_s):
+                    return await ZoneLookup(is_remote_address, server_timeout_s).read_records(host, kind)
+            except (dns.exception.DNSException, OSError, ValueError):  # TimeoutError is an OSError
+                return None
+
+        async def ask_resolver(kind: str) -> list[str] | None:
             try:
                 resolver = dns.asyncresolver.Resolver()
-                resolver.timeout = self._timeout_s / 3  # for each name server
+                resolver.timeout = server_timeout_s
                 records = await resolver.resolve(f"{host}.", kind, lifetime=self._timeout_s)
             except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
                 return []
             except (dns.exception.DNSException, OSError, ValueError):
                 return None
-            return sorted(str(ipaddress.ip_address(record.to_text())) for record in records)[:MAX_ADDRESSES]
+            return [record.to_text() for record in records]
 
-        version4, version6 = await asyncio.gather(read_records("A"), read_records("AAAA"))
-        addresses = [*(version4 or ()), *(version6 or ())]
-        is_complete = version4 is not None and version6 is not None
-        return addresses if is_complete or version4 else None  # some resolvers never answer for IPv6
+        addresses = await _read_both_versions(ask_zone)
+        if addresses is None:
+            return await _read_both_versions(ask_resolver)
+        if not addresses and self._has_own_authority:
+            return list(filter(is_remote_address, await _read_both_versions(ask_resolver) or ()))
+        return addresses
 
     async def _ask_address(self, session: aiohttp.ClientSession, address: str, challenge: ChallengeRecord) -> Answer:
         if not is_remote_address(address):
@@ -105,6 +121,15 @@ def is_remote_address(text: str) -> bool:
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         return False
     return not (address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified)
+
+
+async def _read_both_versions(ask: Callable[[str], Awaitable[list[str] | None]]) -> list[str] | None:
+    """Return the addresses of the A and AAAA records; None: no answer. `ask` returns the records of one kind."""
+    version4, version6 = await asyncio.gather(ask("A"), ask("AAAA"))
+    if version4 is None or (version6 is None and not version4):  # some resolvers never answer for IPv6
+        return None
+    versions = (sorted(str(ipaddress.ip_address(text)) for text in texts) for texts in (version4, version6 or ()))
+    return [address for addresses in versions for address in addresses[:MAX_ADDRESSES]]
 
 
 async def _get(

@@ -45,6 +45,14 @@ class NamesClient(msgspec.Struct, frozen=True, kw_only=True):
     is_enclosed: bool = False  # its queries are not forwarded to resolvers
 
 
+class OwnHost(msgspec.Struct, frozen=True):
+    """A public host whose addresses of one IP version containers get from the DNS service, not from a resolver."""
+
+    host: str
+    version: int  # 4 or 6
+    addresses: tuple[str, ...]
+
+
 class Names(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the DNS service of one node needs."""
 
@@ -54,3 +62,4 @@ class Names(msgspec.Struct, frozen=True, kw_only=True):
     resolvers: tuple[str, ...] = ()  # DNS servers for all other names, best first
     clients: tuple[NamesClient, ...] = ()
     services: tuple[NamedService, ...] = ()
+    own_hosts: tuple[OwnHost, ...] = ()

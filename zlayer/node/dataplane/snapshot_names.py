@@ -4,7 +4,7 @@ import functools
 import ipaddress
 from collections.abc import Iterable
 
-from zlayer.model.edge.names import PORT, NamedService, Names, NamesClient
+from zlayer.model.edge.names import PORT, NamedReplica, NamedService, Names, NamesClient, OwnHost
 from zlayer.node.dataplane import layout
 
 _CACHE_SIZE = 16384  # consecutive snapshots mostly contain the same addresses
@@ -30,7 +30,7 @@ class _Writer:
 
     def block(self) -> bytes:
         names = self._names
-        services = [self._service(service) for service in names.services]
+        services = [self._service(service) for service in (*names.services, *map(_as_service, names.own_hosts))]
         clients = [
             layout.NAMES_CLIENT.pack(
                 self._deployment(client.deployment),
@@ -93,6 +93,19 @@ class _Writer:
             0,
         )
         return first, second
+
+
+def _as_service(own: OwnHost) -> NamedService:
+    """Return a host as a service of a reserved deployment, with a replica for each address (see names.h)."""
+    pairs = ((address, "") if own.version == 4 else ("", address) for address in own.addresses)
+    return NamedService(
+        deployment=f"_hosts{own.version}",
+        service=own.host,
+        address4="",
+        address6="",
+        networks=(),
+        replicas=tuple(NamedReplica(number, *pair) for number, pair in enumerate(pairs, 1)),
+    )
 
 
 def _as_one_label(name: str) -> str:

@@ -6,7 +6,7 @@ name servers.
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network
 from typing import TypeAlias
 
@@ -14,9 +14,11 @@ from zlayer.base.clock import Clock
 from zlayer.config import NetworkConfig
 from zlayer.model.allocation import Assignment
 from zlayer.model.edge.names import PORT, NamedService, Names, NamesClient
+from zlayer.model.edge.routing import Listener
 from zlayer.model.network import Attachment, PolicyEndpoint, PolicyService
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
+from zlayer.node.agent.network.own_hosts import OwnHosts
 from zlayer.node.network import (
     NodeNetwork,
     can_reach_dns,
@@ -47,6 +49,7 @@ class NodeDns:
         self._clock = clock
         self._events = events
         self._resolvers: tuple[str, ...] = ()
+        self._own_hosts = OwnHosts(clock)
         self._is_cut_off = False  # a test query from a container was not answered
         self._probed_at = -PROBE_EVERY_S
         self._last_settings: object = None  # the settings at the last check, to detect changes
@@ -77,6 +80,7 @@ class NodeDns:
             resolvers=self._resolvers,
             clients=tuple(sorted(clients, key=lambda client: client.address4)),
             services=services,
+            own_hosts=self._own_hosts.hosts,
         )
 
     def policy(self) -> PolicyService:
@@ -114,6 +118,12 @@ class NodeDns:
             self._note(is_answered=await can_reach_dns(container.netns, served_at[0]))
         before, self._last_settings = self._last_settings, (self._resolvers, search, self._is_cut_off, served_at)
         return before != self._last_settings
+
+    async def refresh_own_hosts(self, listeners: Sequence[Listener]) -> bool:
+        """Check which public hosts the machine's resolvers know by a loopback address. Return whether that changed."""
+        before = self._own_hosts.hosts
+        await self._own_hosts.refresh(listeners, self._resolvers)
+        return before != self._own_hosts.hosts
 
     def _note(self, *, is_answered: bool) -> None:
         if self._is_cut_off != is_answered:

@@ -234,6 +234,8 @@ class NodeRouting:
                 self._wake.notify()
                 for replica in self._replicas.values():
                     replica.refresh_names()
+            if self._routing is not None and await self._dns.refresh_own_hosts(self._routing.listeners):
+                self._wake.notify()
             await self._clock.sleep(round_to_second(CHECK_EVERY_S))
 
     async def _has_former_worker(self) -> bool:
@@ -246,6 +248,7 @@ class NodeRouting:
         routing = self._routing
         if routing is None or (self.applied is not None and routing.revision < self.applied.revision):
             return
+        await self._dns.refresh_own_hosts(routing.listeners)  # a new site may call its own URL when it starts
         names = self._dns.names(self._named, self._attached())
         machine = machine_listeners(self._dns.address, self._machine_ports())
         is_applied = self.applied is not None and routing.revision == self.applied.revision
