@@ -1,14 +1,24 @@
 """Asks git about the files of a project."""
 
+import contextlib
 import os
+import re
 import socket
 import subprocess
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
+from zlayer.base.files import write_atomically
 from zlayer.cli.ship.gitignore import select_ignored
 from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
 from zlayer.model.origins import short_hash
+
+# Together, these distinguish the jobs of GitHub, GitLab, Jenkins, Buildkite, CircleCI, Bitbucket and Azure.
+JOB_VARIABLES = (
+    *("GITHUB_RUN_ID", "GITHUB_RUN_ATTEMPT", "GITHUB_JOB", "RUNNER_TRACKING_ID", "CI_JOB_ID", "BUILD_TAG"),
+    *("BUILDKITE_JOB_ID", "CIRCLE_WORKFLOW_JOB_ID", "BITBUCKET_STEP_UUID", "BUILD_BUILDID", "SYSTEM_JOBID"),
+)
+_CHECKOUT_NAME = re.compile(r"[0-9a-f]{20}")
 
 
 def find_root(folder: Path) -> Path:
@@ -67,5 +77,37 @@ def ask_git(folder: Path, *words: str, paths: Iterable[str] = ()) -> list[str] |
 
 
 def name_checkout(folder: Path) -> str:
-    """Return a hash that distinguishes this copy of a project from all others."""
-    return short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino)))
+    """Return a hash that distinguishes this copy of a project from all others.
+
+    macOS takes its host name from the network, so the first hash is stored. A CI job stores none: runners can have the
+    same host name, paths and cached home folder.
+    """
+    place = folder.resolve(), folder.stat().st_ino
+    name = short_hash(ascii((socket.gethostname(), *place)))  # servers know the checkouts of 0.6.0 by this hash
+    if job := [os.environ[variable] for variable in JOB_VARIABLES if os.environ.get(variable)]:
+        return short_hash(name, ascii(job))
+    if os.environ.get("CI", "").lower() not in ("", "0", "false"):
+        return name
+    file = _find_state_folder() / "checkouts" / short_hash(ascii((_read_machine_id(), *place)))
+    with contextlib.suppress(OSError, ValueError):
+        if _CHECKOUT_NAME.fullmatch(stored := file.read_text("ascii").strip()):
+            return stored
+    with contextlib.suppress(OSError):  # a home folder may be read-only
+        if file.is_absolute():
+            file.parent.mkdir(parents=True, exist_ok=True)
+            write_atomically(file, f"{name}\n".encode(), is_durable=False)
+    return name
+
+
+def _find_state_folder() -> Path:
+    """Return the folder for what belongs to this machine (XDG Base Directory Specification)."""
+    state = Path(os.environ.get("XDG_STATE_HOME", ""))
+    return (state if state.is_absolute() else Path(os.path.expanduser("~/.local/state"))) / "zlayer"  # noqa: PTH111
+
+
+def _read_machine_id() -> str:
+    """Return what distinguishes Linux machines that share a home folder; empty on macOS."""
+    try:
+        return Path("/etc/machine-id").read_text("ascii", "replace").strip()
+    except OSError:
+        return ""
