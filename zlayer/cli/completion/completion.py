@@ -147,7 +147,8 @@ _zlayer() {{
     names="$("${{COMP_WORDS[0]}}" --names "$kinds" "${{COMP_WORDS[@]:1:COMP_CWORD-1}}" 2>/dev/null)"
     compopt +o default 2>/dev/null
   fi
-  mapfile -t COMPREPLY < <(compgen -W "$names" -- "$typed")
+  COMPREPLY=()  # macOS has bash 3.2, without mapfile
+  while IFS= read -r word; do COMPREPLY+=("$word"); done < <(compgen -W "$names" -- "$typed")
 }}
 complete -o default -F _zlayer zlayer
 """

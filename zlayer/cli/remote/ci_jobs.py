@@ -3,6 +3,7 @@
 import json
 import shlex
 import textwrap
+from collections.abc import Collection
 
 import click
 
@@ -13,6 +14,9 @@ from zlayer.model.security.access import NewTrust, ci_audience
 PLACEHOLDER = "zlc…"  # in place of the server's code while the API is not open
 FILES = {"github": ".github/workflows/deploy.yml", "gitlab": ".gitlab-ci.yml"}
 
+_CHECKOUT = "actions/checkout@v6"
+_RUNNERS = {"amd64": "ubuntu-latest", "arm64": "ubuntu-24.04-arm"}
+_EMULATION = "      - uses: docker/setup-qemu-action@v4  # the cluster has nodes with another processor\n"
 _GITHUB = """\
 name: deploy {deployment}
 # The server keeps .env and the passwords of the last deploy, so this job needs no copy of them
@@ -23,11 +27,11 @@ permissions: {{id-token: write, contents: read}}
 concurrency: deploy-{deployment}
 jobs:
   deploy:
-    runs-on: ubuntu-latest
+    runs-on: {runner}
     steps:
-      - uses: actions/checkout@v4
+      - uses: {checkout}
         with: {{submodules: recursive, lfs: true}}
-{ship}"""
+{emulation}{ship}"""
 _GITLAB = """\
 deploy {deployment}:
   # The server keeps .env and the passwords of the last deploy, so this job needs no copy of them
@@ -58,14 +62,14 @@ concurrency: deploy-{deployment}-${{{{ github.event_name == 'delete' && github.e
 jobs:
   deploy:
     if: github.event_name == 'push' && !github.event.deleted
-    runs-on: ubuntu-latest
+    runs-on: {runner}
     environment:
       name: {deployment}/${{{{ github.ref_name }}}}
       url: ${{{{ steps.ship.outputs.url }}}}
     steps:
-      - uses: actions/checkout@v4
+      - uses: {checkout}
         with: {{submodules: recursive, lfs: true}}
-{ship}  remove:
+{emulation}{ship}  remove:
     if: github.event_name == 'delete' && github.event.ref_type == 'branch'
     runs-on: ubuntu-latest
     steps:
@@ -132,9 +136,9 @@ echo "url=$(grep -Em1 '^https?://' "$RUNNER_TEMP/urls")" >> "$GITHUB_OUTPUT"
 _CLONE = '    - git clone --depth 1 "$CI_REPOSITORY_URL" /tmp/app && cd /tmp/app\n'
 
 
-def job_definition(created: NewTrust, client: str = "") -> str:
+def job_definition(created: NewTrust, client: str = "", processors: Collection[str] = ("amd64",)) -> str:
     """Return the YAML text of the CI job for a new rule. `client`: what pipx installs; empty: the user completes the
-    text, which then has zlayer's action for GitHub."""
+    text, which then has zlayer's action for GitHub. `processors`: of the cluster's nodes."""
     rule, is_wheel = created.rule, client.endswith(".whl")
     place = Invitation(hosts=created.places, ca_fingerprint=created.ca_fingerprint, token="", cluster=created.cluster)
     server = write_invitation(place) if created.places else PLACEHOLDER
@@ -151,7 +155,10 @@ def job_definition(created: NewTrust, client: str = "") -> str:
         branch=branch,
         audience=json.dumps(ci_audience(created.cluster)),
         ship=ship,
-        remove="      - uses: actions/checkout@v4\n" * is_wheel + remove,
+        remove=f"      - uses: {_CHECKOUT}\n" * is_wheel + remove,
+        checkout=_CHECKOUT,
+        runner=_RUNNERS["amd64" if "amd64" in processors else "arm64"],
+        emulation=_EMULATION if len(processors) > 1 else "",
         client=shlex.quote(client) if client else "CLIENT",
         remark="" if client else "  # CLIENT: address of the wheel zlayer_client",
         clone=_CLONE * is_wheel,

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import sys
 from pathlib import Path
 
 import click
@@ -9,14 +10,14 @@ import click
 from zlayer.cli.connection import connect, read_contexts
 from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
-from zlayer.cli.remote.machine_core import complete_url
+from zlayer.cli.remote.machine_core import complete_url, suggest_other_user
 from zlayer.cli.remote.machine_steps import NodeOptions, join_cluster, start_cluster
 from zlayer.cli.remote.release import ReleaseSource
 from zlayer.client.address import transport_to_context
 from zlayer.client.api_client import ApiClient
 from zlayer.client.contexts import check_name
 from zlayer.client.ssh_transport import parse_ssh_url
-from zlayer.errors import ConflictError, InvalidError, NotFoundError
+from zlayer.errors import ConflictError, InvalidError, NotFoundError, ProcessFailedError
 
 FIRST_CONTEXT = "prod"
 _NODE_NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
@@ -100,10 +101,15 @@ def add(
     options = NodeOptions(name=name, labels=dict(map(_parse_label, labels)), is_server=is_server, ports=ports)
     source = ReleaseSource(folder)
     context_name, cluster = _choose_cluster(url, context, is_new=is_new, is_server=is_server)
-    if cluster is None:
-        start_cluster(url, source, options, context_name)
-    else:
-        join_cluster(url, source, options, cluster, context_name)
+    try:
+        if cluster is None:
+            start_cluster(url, source, options, context_name)
+        else:
+            join_cluster(url, source, options, cluster, context_name)
+    except ProcessFailedError as exc:
+        if fix := suggest_other_user(exc.why, place, sys.argv[1:]):
+            raise ProcessFailedError("the machine wants another user", where=exc.where, why=exc.why, fix=fix) from exc
+        raise
 
 
 def _choose_cluster(url: str, option: str, *, is_new: bool, is_server: bool = False) -> tuple[str, ApiClient | None]:

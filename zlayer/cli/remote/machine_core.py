@@ -55,6 +55,8 @@ fi
 
 _LISTENER = re.compile(r'\S+ +\d+ +\d+ +\S+:(\d+) +\S+(?: +users:\(\("([^"]+)",pid=(\d+))?')
 _ERROR_LINE = re.compile(r"(?:zlayer|install\.sh): (.+)")
+# The forced command that cloud-init gives to root's keys (its ssh_util.py, DISABLE_USER_OPTS)
+_OTHER_USER = re.compile(r'Please login as the user "([a-z_][\w.-]*)" rather than', re.ASCII)
 _DETAIL_LINE = re.compile(r"  (where|why|try): (.+)")
 
 
@@ -254,6 +256,20 @@ def explain_login_failure(messages: str, host: str, command: str, port: int = 0)
     if "Permission denied" in messages:
         fix += ". To use a key file: ssh-add FILE. Many providers allow only another user, such as ubuntu@ or admin@"
     return UnreachableError("ssh cannot log in", where=host, why=why, fix=fix)
+
+
+def suggest_other_user(answer: str, place: str, words: Sequence[str]) -> str:
+    """Return the command with the user that a machine's answer names; empty: it names none.
+
+    `place`: the machine as typed. `words`: all arguments of the command.
+    """
+    named = _OTHER_USER.search(answer)
+    if named is None:
+        return ""
+    other = f"{named[1]}@{complete_url(place).removeprefix('ssh://').rpartition('@')[2]}"
+    if place not in words:
+        words = ("machine", "add", place)
+    return shlex.join(["zlayer", *(other if word == place else word for word in words)])
 
 
 def remote_error(output: str, exit_code: int, host: str) -> ZlayerError:

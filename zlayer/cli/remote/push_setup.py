@@ -1,6 +1,5 @@
 """Sets up deploys by push for the project in this folder: the rule, the API's listener, and the job's files."""
 
-import ipaddress
 import json
 import re
 import shlex
@@ -18,6 +17,7 @@ from zlayer.cli.project_folder import FILE, read_project
 from zlayer.cli.public_address import api_places_from_here
 from zlayer.cli.remote.ci_client import WHEEL, WHEEL_FOLDER, choose_client
 from zlayer.cli.remote.ci_jobs import FILES, job_definition, warn_of_events
+from zlayer.cli.remote.ci_runners import read_processors, warn_of_runners
 from zlayer.cli.remote.machine_core import INSPECT, read_inspection
 from zlayer.cli.remote.ssh_shell import SshShell
 from zlayer.cli.ship.repository import ask_git, find_root, is_ignored
@@ -32,6 +32,7 @@ TRUST_PATH = "/api/v1/access/trust"
 LISTEN_WAIT_S = 15.0
 _POLL_S = 0.25  # polled: the API has no event for a reloaded setting
 _SCRIPT_S = 60.0
+_BUILD_FILES = ("Dockerfile", ".dockerignore", ".zlayerignore", "zlayer.Dockerfile*", "zlayer_settings.py")
 _PUBLIC_HOSTS = {"github": "github.com", "gitlab": "gitlab.com"}
 # git-clone(1), "GIT URLS": scheme://[user@]host[:port]/path, or [user@]host:path
 _REMOTE = re.compile(r"(?:\w+://)?(?:[^@/]*@)?(?P<host>[^:/]+)(?::\d+/|[:/])/?(?P<path>.+/.+?)(?:\.git)?/?")
@@ -66,13 +67,23 @@ def set_up_project(asked: TrustRequest, client_source: str) -> None:
     _check_file(file, folder, root, request)
     _open_api(client)
     source = choose_client(client_source or WHEEL)
+    processors = read_processors(client)
     created = _add_rule(client, request)
     warn_of_events(created)
-    _write_job(file, _in_folder(job_definition(created, source), folder, root))
+    warn_of_runners(created, processors)
+    _write_job(file, _in_folder(job_definition(created, source, processors), folder, root))
     _check_port(created)
     paths = [_show(file), FILE, *([source.removeprefix("./")] if source.startswith(f"./{WHEEL_FOLDER}") else [])]
+    paths += _list_uncommitted_builds(folder)
     force = " -f" if any(is_ignored(folder, path) for path in paths) else ""
     click.echo(f"next: git add{force} {shlex.join(paths)} && git commit -m 'Deploy by push' && git push", err=True)
+
+
+def _list_uncommitted_builds(folder: Path) -> list[str]:
+    """Return the new or changed files that the job's builds need: those that `zlayer ship` writes, and Dockerfiles."""
+    patterns = [f":(glob)**/{name}" for name in _BUILD_FILES]
+    paths = ask_git(folder, "ls-files", "-z", "--others", "--modified", "--exclude-standard", "--", *patterns) or []
+    return sorted({path for path in paths if (folder / path).is_file()})
 
 
 def _show(file: Path) -> str:
@@ -203,12 +214,3 @@ def _check_port(created: NewTrust) -> None:
             fix=f"{rule}. Then repeat this command",
         ) from exc
     click.echo(f"Port {port} answers from here. If a firewall admits only you: {rule}", err=True)
-    if not any(_may_be_public(parse_api_url(place)[0]) for place in created.places):
-        click.echo(f"warning: {host} is a private address, so only a runner in that network reaches it", err=True)
-
-
-def _may_be_public(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_global
-    except ValueError:  # a name
-        return True

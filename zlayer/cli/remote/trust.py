@@ -12,6 +12,7 @@ from zlayer.cli.output import Rows, format_age, output_option, print_response
 from zlayer.cli.public_address import api_places_from_here
 from zlayer.cli.remote.ci_client import choose_client
 from zlayer.cli.remote.ci_jobs import FILES, PLACEHOLDER, job_definition, warn_of_events
+from zlayer.cli.remote.ci_runners import read_processors, warn_of_runners
 from zlayer.model.security.access import NewTrust, TrustRequest, TrustView
 
 _PATH = "/api/v1/access/trust"
@@ -104,6 +105,7 @@ def add(
         set_up_project(msgspec.structs.replace(request, branch="" if is_default else branch), client_source)
         return
     client, source = connect(), choose_client(client_source)
+    processors = read_processors(client)
     created = client.send("POST", _PATH, request, NewTrust)
     if created.places:
         created = msgspec.structs.replace(created, places=api_places_from_here(created.places, client.transport.where))
@@ -115,9 +117,10 @@ def add(
             err=True,
         )
     warn_of_events(created)
+    warn_of_runners(created, processors)
     file = f".github/workflows/{created.rule.workflow}" if workflow else FILES[provider]
     click.echo(f"Put this into {file}. The rule's id: {created.rule.id}", err=True)
-    click.echo(job_definition(created, source), nl=False)
+    click.echo(job_definition(created, source, processors), nl=False)
 
 
 @trust.command("ls")
