@@ -33,6 +33,7 @@ CLOSE = f"""for version in 4 6; do echo iptables-persistent iptables-persistent/
 apt-get install -qy --no-install-recommends sudo iptables-persistent
 useradd -m -p '*' -s /bin/bash ubuntu
 echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu
+: >/etc/iptables/rules.v6
 cat >/etc/iptables/rules.v4 <<'END'
 {RULES}END"""
 AUTHORIZE = "install -D -m 644 /root/.ssh/authorized_keys /home/ubuntu/.ssh/authorized_keys"

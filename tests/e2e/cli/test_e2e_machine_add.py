@@ -18,6 +18,7 @@ from rig.cli.release import OF_THIS_CHECKOUT, write_release
 from rig.cli.ssh_machines import NET, Laptop
 from rig.instance import ROOT
 from rig.next_release import NEXT, next_release
+from rig.node.firewalls import BOOT, script_for_saved_rules
 from rig.systemd import Systemd
 
 from zlayer import __version__
@@ -28,6 +29,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 READY = f'{NET}.1  ready. Context "prod" leads there, by ssh'
 TRIP = "starting a container, and requesting it from here ... done in N s"
 SHIP = "next: zlayer ship, in a folder with a Dockerfile, or with an app for Node.js, Python or Go"
+FIREWALL = "on the machine now? [y/N]"
 OFFER = "become root there. [y/N]"
 FIRST = [
     f"{NET}.1  SYSTEM, no zlayer yet",
@@ -43,6 +45,8 @@ SECOND = [
 ]
 ONLY_SSH = """table inet own { chain entry { type filter hook input priority 0; policy drop;
 iifname lo accept; ct state established,related accept; tcp dport 22 accept; }; }"""
+# As cloud-init writes it before root's keys
+OTHER_USER = r"""command="echo 'Please login as the user \"ubuntu\" rather than the user \"root\".';echo;exit 142" """
 CLOSED = "table inet closed { chain in { type filter hook input priority 0; tcp dport 3669 reject; }; }"
 
 
@@ -129,6 +133,47 @@ def test_a_server_behind_nat_and_a_firewall_is_tried_from_the_laptop(tmp_path: P
         assert (laptop.add(place).code, settings.read_text()) == (0, "advertise: [home.internal]\n")
 
 
+def test_a_closed_firewall_is_opened_before_the_installation_and_only_after_a_yes(
+    tmp_path: Path, laptop: Laptop
+) -> None:
+    place = f"ubuntu@{NET}.1"
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        run(server, "useradd -m -p '*' ubuntu; echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu")
+        run(server, script_for_saved_rules())
+        before = server.run("iptables", "-S").stdout
+        refused = laptop.add(place)
+        assert (refused.code, refused.text.endswith("; netfilter-persistent save'\"\n")) == (1, True), refused.text
+        assert (server.run("iptables", "-S").stdout, server.path("/opt/zlayer").exists()) == (before, False)
+
+        answers = {FIREWALL: "y", "repository/)? [y/N]": "n", "slack://…? [y/N]": "n", "empty: later):": ""}
+        shown = laptop.type_at_terminal(["machine", "add", place, "--from", str(laptop.release)], answers)
+        assert "warning" not in shown, shown
+        run(server, BOOT)
+        again = laptop.add(place)
+        assert (again.code, "warning" in again.text) == (0, False), again.text
+
+
+@pytest.mark.long
+def test_the_command_of_a_refusal_opens_the_firewall_and_closed_ports_only_warn(tmp_path: Path, laptop: Laptop) -> None:
+    place = f"ubuntu@{NET}.1"
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        run(server, "useradd -m -p '*' ubuntu; echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu")
+        run(server, script_for_saved_rules())
+        [command] = re.findall(r"^  try: (ssh .*)$", laptop.add(place).text, re.MULTILINE)
+        subprocess.run(laptop.space.enter(["sh", "-c", command]), stdin=subprocess.DEVNULL, check=True, timeout=60)
+        run(server, f"sed -i /multiport/d /etc/iptables/rules.v4; {BOOT}")
+        done = laptop.add(place)
+        assert (done.code, done.text.index("drops visitors") < done.text.index("installing")) == (0, True), done.text
+        [command] = re.findall(r"^  try: (ssh .*)$", done.text, re.MULTILINE)
+        assert "netfilter-persistent save" in command
+
+        answers = {FIREWALL: "n", "repository/)? [y/N]": "n", "slack://…? [y/N]": "n", "empty: later):": ""}
+        shown = laptop.type_at_terminal(["machine", "add", place, "--from", str(laptop.release)], answers)
+        assert "visitors do not reach port 80 and 443" in shown
+
+
 def decline_builds(tmp_path: Path, laptop: Laptop) -> list[str]:
     """Add the first server from a laptop without a builder. Return the arguments that the refusal of `ship` names."""
     (programs := tmp_path / "bin").mkdir()
@@ -209,6 +254,12 @@ def test_an_unfit_server_is_refused_and_stays_as_it_is(tmp_path: Path, laptop: L
         assert (done.code, "Host key verification failed" in done.text) == (1, True), done.text
         assert f"try: ssh root@{NET}.1 once, and compare its fingerprint" in done.text
         laptop.know(f"{NET}.1")
+
+        keys = server.path("/etc/ssh/authorized_keys")
+        keys.write_text(OTHER_USER + keys.read_text())
+        done = laptop.add(f"root@{NET}.1", "--name", "web")
+        assert f"try: zlayer machine add ubuntu@{NET}.1 --from {laptop.release} --name web\n" in done.text
+        keys.write_text(keys.read_text().removeprefix(OTHER_USER))
 
         done = laptop.add(f"bob@{NET}.1")
         assert "bob may not become root\n  try: root@HOST, or a user with sudo without a password" in done.text
@@ -329,6 +380,9 @@ def test_one_command_in_the_projects_folder_sets_up_deploys_by_push(tmp_path: Pa
     )
     commit_all(project.parent)
     git(project, "remote", "add", "origin", "git@github.com:acme/shop.git")
+    (project / "api").mkdir()
+    for name in ("api/zlayer.Dockerfile", "api/zlayer.Dockerfile.dockerignore", "notes.txt"):
+        (project / name).touch()
     workflow = project.parent / ".github/workflows/deploy.yml"
     with Systemd(tmp_path, is_installed=False) as server:
         laptop.connect(server, 1, "web-1")
@@ -343,6 +397,7 @@ def test_one_command_in_the_projects_folder_sets_up_deploys_by_push(tmp_path: Pa
         run(server, "nft delete table inet closed")
         done = typed(*words, answer="")
         assert (done.code, "next: git add ../.github/workflows/deploy.yml" in done.text) == (0, True), done.text
+        assert ".whl api/zlayer.Dockerfile api/zlayer.Dockerfile.dockerignore && git commit" in done.text
         assert typed("access", "trust", "ls").text.count("acme/shop") == 1
     job = yaml.safe_load(workflow.read_text())
     [wheel] = (project / ".ci").glob("*.whl")

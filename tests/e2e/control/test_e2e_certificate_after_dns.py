@@ -15,6 +15,7 @@ import pytest
 from rig.clock_jumps import JumpingClock
 from rig.control.name_server import ZONE, NameServer
 from rig.control.pebble import Pebble
+from rig.control.resolver import caching_resolver
 from rig.instance import Instance
 from rig.namespaces import need
 from rig.specs import deployment, service
@@ -88,6 +89,22 @@ def test_the_certificate_follows_the_record(instance: Instance, names: NameServe
         names.point(HOST, NODE)
         wait_until_accepted(instance)
         assert pebble.orders() == 2
+
+
+@pytest.mark.long
+def test_the_certificate_follows_a_new_record_although_the_resolver_remembers_its_absence(instance: Instance) -> None:
+    with (
+        NameServer(instance.space.enter, NODE) as names,
+        caching_resolver(instance.space.enter, NODE),
+        authority(instance, names) as pebble,
+    ):
+        instance.start()
+        instance.deploy(deployment("shop", web=service("web:v1", endpoints=[ENDPOINT])))
+        instance.wait(lambda: "has no address" in certificate(instance).get("message", ""), "the check", WITHIN_S)
+        assert instance.inside("dig", "+short", HOST) == ""
+        names.point(HOST, NODE)
+        wait_until_accepted(instance, "--connect-to", f"::{NODE}:")
+        assert (instance.inside("dig", "+short", HOST), pebble.orders()) == ("", 2)
 
 
 @pytest.mark.long

@@ -36,11 +36,11 @@ def addresses(node: Instance, name: str) -> set[str]:
 
 
 @contextlib.contextmanager
-def machine_resolver(node: Instance, address: str, answer: str) -> Iterator[None]:
+def machine_resolver(node: Instance, address: str, answer: str, *options: str) -> Iterator[None]:
     """Run dnsmasq in the node's network, as a resolver of the machine that knows one name."""
     argv = ["dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--user=root"]
     argv += ["--bind-interfaces", f"--listen-address={address}", f"--host-record=www.example,{answer}", "--pid-file="]
-    child = subprocess.Popen(node.space.enter(argv))
+    child = subprocess.Popen(node.space.enter([*argv, *options]))
     try:
         yield
     finally:
@@ -97,6 +97,26 @@ def test_the_machines_resolvers_answer_other_names_and_may_change(deployed_node:
             lambda: look(deployed_node, "www.example") == {"192.0.2.81"}, "the other resolver to be asked"
         )
     deployed_node.inside("umount", "/etc/resolv.conf")
+
+
+def test_an_app_reaches_its_own_url_on_a_server_that_is_named_like_it(deployed_node: Instance) -> None:
+    """Like systemd-resolved, dnsmasq answers from /etc/hosts."""
+    node, site = deployed_node, "own.example"
+    hosts, resolvers = node.base / "hosts", node.base / "resolv.conf"
+    hosts.write_text(f"127.0.0.1 localhost ads.example\n127.0.1.1 {site} own\n::1 {site}\n")
+    resolvers.write_text("nameserver 127.0.0.1\n")
+    node.inside("sh", "-ec", f"mount --bind {hosts} /etc/hosts; mount --bind {resolvers} /etc/resolv.conf")
+    with machine_resolver(node, "127.0.0.1", "192.0.2.80", "--addn-hosts=/etc/hosts", f"--mx-host={site},mail.example"):
+        node.deploy(deployment("own", web=service("web:v1", endpoints=endpoint(expose="public", host=site))))
+        node.wait(lambda: look(node, site) == {"192.0.2.2"}, "the node's address")
+        inside = ("exec", "own/web", "--")
+        assert node.zlayer(*inside, "wget", "-qO-", f"http://{site}:8080/version").stdout == "v1\n"
+        assert "::1" not in node.zlayer(*inside, "nslookup", "-type=aaaa", site, check=False).stdout
+        assert "mail.example" in node.zlayer(*inside, "nslookup", "-type=mx", site).stdout
+        assert (look(node, "ads.example"), look(node, "www.example")) == ({"127.0.0.1"}, {"192.0.2.80"})
+        node.zlayer("down", "own", "--yes")
+        node.wait(lambda: look(node, site) == {"127.0.1.1"}, "the resolver's own answer")
+    node.inside("umount", "/etc/hosts", "/etc/resolv.conf")
 
 
 def test_containers_use_the_machines_search_domains(deployed_node: Instance) -> None:

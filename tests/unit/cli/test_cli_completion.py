@@ -9,6 +9,7 @@ import pytest
 
 COMPLETE = {  # shell code that prints the completions of a line
     "bash": """
+        enable -n mapfile readarray compopt  # as in the bash 3.2 of macOS
         source "$1"; read -ra COMP_WORDS <<< "$2"; [[ $2 = *" " ]] && COMP_WORDS+=("")
         COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _zlayer; printf '%s\\n' "${COMPREPLY[@]}"
     """,

@@ -33,9 +33,10 @@ def find_served_hosts(names: Iterable[str], listeners: Iterable[Listener]) -> di
         for route in () if listener.internal else listener.routes:
             for host in route.hosts:
                 addresses.setdefault(host, set()).add(listener.address)
-    served = {}
+    served: dict[str, frozenset[str]] = {}
     for name in sorted(names):
-        found = addresses.get(name) or addresses.get(f"*.{name.partition('.')[2]}")
+        wildcards = (f"*{name[index:]}" for index, char in enumerate(name) if char == ".")
+        found = next((addresses[host] for host in (name, *wildcards) if host in addresses), None)
         if found and len(name) <= MAX_HOST_CHARS and len(served) < MAX_HOSTS:
             served[name] = frozenset(found)
     return served
