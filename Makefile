@@ -22,11 +22,16 @@ setup-test:
 setup-debian13: setup-test # newer versions of programs that some tests use in addition
 	@packaging/debian13.sh openssl etcd-server curl
 	@packaging/docker.sh
+	@packaging/netfilter_persistent.sh
 .PHONY: setup-long
 setup-long: # further requirements of the tests marked `long`
 	@packaging/bootstrap.sh node build example test long
 	@[ -x build/traefik/bin/traefik ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/traefik -c conda-forge traefik
+	@[ -x build/runc/bin/runc ] || ! command -v micromamba >/dev/null || \
+	    micromamba create -q -y -p build/runc -c conda-forge runc
+	@[ -x build/github/bin/gh ] || ! command -v micromamba >/dev/null || \
+	    micromamba create -q -y -p build/github -c conda-forge actionlint gh
 	@[ -x build/targets/bin/minio ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/targets -c conda-forge minio-server mongodb mongo-tools
 	@command -v npm >/dev/null || [ -x build/oidc-provider/bin/npm ] || ! command -v micromamba >/dev/null || \
@@ -63,6 +68,10 @@ collected: setup-test # compiles the tests once; otherwise each worker of a new 
 
 test-unit: setup-unit ## tests that need neither root nor other programs
 	$(PYTEST) -q -m 'not root' tests/unit
+
+.PHONY: test-client
+test-client: ## the tests of the command line that need no node, against the installed zlayer-client; also on macOS
+	packaging/test_client.sh $(PYTHON3)
 
 .PHONY: test-newest
 test-newest: setup-test ## the build with GCC 15, and the unit tests on Python 3.14
@@ -152,6 +161,7 @@ lint: setup-test ## formatters, linters, types, import layers, the links of the 
 	$(PYTHON) tools/vague_comments.py
 	.venv/bin/clang-format --dry-run --Werror $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 	PATH="$(CURDIR)/.venv/bin:$$PATH" .venv/bin/cython-lint --max-line-length 120 zlayer/native tests/native
+	@if command -v actionlint >/dev/null; then echo actionlint; actionlint; else echo "actionlint is not installed: .github/workflows is not checked"; fi
 	$(BUILD_SITE)
 
 fmt: setup-test ## format Python and C in place
@@ -250,6 +260,12 @@ else
 	@$(CHECK_PRIVILEGES)
 	@$(PYTHON3) tools/release_checks.py $(if $(ALL),--all) $(if $(FAILED),--failed)
 endif
+
+.PHONY: check-tag draft-release
+check-tag: # fails unless TAG names this version
+	@packaging/draft_release.sh --check-tag
+draft-release: ## upload the files of `make release` as a draft release at GitHub; TAG=v1.2.3
+	@packaging/draft_release.sh
 
 dist-client: ## a wheel with only the command line, for laptops (macOS, Linux), into dist/; PYTHON3=python3.12: another Python
 	@$(PYTHON3) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "This needs Python 3.11 or later. Type: make dist-client PYTHON3=python3.11")'

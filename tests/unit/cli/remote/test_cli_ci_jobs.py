@@ -63,7 +63,7 @@ def test_a_job_of_gitlab_gets_advice_for_arm64(capsys: pytest.CaptureFixture[str
 @pytest.mark.long
 def test_actionlint_accepts_every_workflow(tmp_path: Path) -> None:
     root = Path(__file__).parents[4]
-    program = shutil.which("actionlint") or shutil.which("actionlint", path=root / "build/actionlint/bin")
+    program = shutil.which("actionlint") or shutil.which("actionlint", path=root / "build/github/bin")
     assert program, "actionlint is missing: install micromamba, and type `make setup-long`"
     clients = ("", "./.ci/z.whl", "git+https://git.example/z@v1#subdirectory=client")
     cases = [(previews, client, nodes) for previews in (False, True) for client in clients for nodes in CLUSTERS]
