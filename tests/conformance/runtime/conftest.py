@@ -1,11 +1,11 @@
-"""The container runtimes: each test of this folder runs on all of rig.runtimes.KINDS."""
+"""The container runtimes: each test of this folder runs on all of rig.runtimes.KINDS, and with the newest runc."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
 from rig.node.containerd import Containerd
-from rig.node.runtimes import KINDS, Machine, busybox_layer, clean_runtime, new_machine, run_to_end
+from rig.node.runtimes import KINDS, NEWEST_RUNC_KIND, Machine, busybox_layer, clean_runtime, new_machine, run_to_end
 
 from zlayer.node.runtime import Runtime
 
@@ -16,10 +16,11 @@ def layer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return busybox_layer(tmp_path_factory.mktemp("layer"))
 
 
-LONG_KINDS = ("oci-runc", "containerd-crun")  # the two other kinds use each of these programs, too
+LONG_KINDS = ("oci-runc", "containerd-crun", NEWEST_RUNC_KIND)  # the two other kinds use runc and crun, too
+ALL_KINDS = (*KINDS, NEWEST_RUNC_KIND)
 
 
-@pytest.fixture(params=[pytest.param(kind, marks=[pytest.mark.long] * (kind in LONG_KINDS)) for kind in KINDS])
+@pytest.fixture(params=[pytest.param(kind, marks=[pytest.mark.long] * (kind in LONG_KINDS)) for kind in ALL_KINDS])
 def kind(request: pytest.FixtureRequest) -> str:
     """The name of the runtime under test."""
     return str(request.param)

@@ -6,7 +6,7 @@ import time
 from datetime import UTC, datetime
 
 import pytest
-from rig.node.runtimes import LOGGING_KINDS
+from rig.node.runtimes import LOGGING_KINDS, NEWEST_RUNC_KIND
 from rig.waiting import DEADLINE_S
 
 from zlayer.node.runtime import remove_log
@@ -15,7 +15,7 @@ from zlayer.node.runtime.logs.log_files import is_cut, log_files
 pytestmark = pytest.mark.root
 
 
-@pytest.fixture(params=LOGGING_KINDS)
+@pytest.fixture(params=[*LOGGING_KINDS, pytest.param(NEWEST_RUNC_KIND, marks=pytest.mark.long)])
 def kind(request):
     """The name of the runtime; runtimes with the same logger are tested once."""
     return request.param

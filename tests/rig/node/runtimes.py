@@ -24,6 +24,8 @@ GROUP = "root:x:0:\nweb:x:1001:\nextra:x:1002:web\n"
 
 KINDS = ("oci-runc", "oci-crun", "containerd-runc", "containerd-crun")
 LOGGING_KINDS = KINDS[:3]  # both containerd kinds use the same logger, and the tests of logs take longest
+NEWEST_RUNC_KIND = "oci-newest"  # nodes on Ubuntu use runc, in a later version than Debian 12 has
+NEWEST_RUNC = Path(__file__).parents[3] / "build" / "runc" / "bin" / "runc"
 
 
 class Machine:
@@ -37,6 +39,9 @@ class Machine:
         self.base = Path("/tmp") / tag
         self.layer = layer
         runtime, _, binary = kind.partition("-")
+        if kind == NEWEST_RUNC_KIND:
+            assert NEWEST_RUNC.exists(), "the newest runc is missing: install micromamba, and type `make setup-long`"
+            binary = str(NEWEST_RUNC)
         self.config = Config(
             instance=tag,
             data_dir=str(self.base / "data"),
