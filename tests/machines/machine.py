@@ -26,6 +26,7 @@ ANSWER = f"""while IFS= read -r line && [ ${{#line}} -gt 1 ]; do :; done
 printf 'HTTP/1.1 200 OK\\r\\nConnection: close\\r\\nContent-Length: {OUTSIDE_BYTES}\\r\\n\\r\\n'
 head -c {OUTSIDE_BYTES} /dev/zero 2>/dev/null
 """
+BOOT_LOG = "networkctl; journalctl -b --no-pager -o short-monotonic -p warning; journalctl -b -u systemd-networkd"
 STATE = "state"  # the file in which `save` stores a server's memory
 NET = "198.51.100"
 ENVIRONMENT = {
@@ -240,7 +241,7 @@ class Server:
                 state, *failed = self.run(
                     "systemctl is-system-running --wait; systemctl -q --failed; true"
                 ).splitlines()
-                assert state != "degraded", f"units failed at boot: {failed}"
+                assert state != "degraded", f"units failed at boot: {failed}\n{self.run(BOOT_LOG)}"
                 if state == "running":
                     return
             time.sleep(0.5)

@@ -23,7 +23,7 @@ from machines.readme import (
 )
 from machines.server_pair import ServerPair
 from machines.shop import WAIT
-from machines.steps import step
+from machines.steps import step, until
 
 # Port 2222 is that of `Server.run`.
 RULES = ONLY_SSH_BY_IPTABLES.replace("-A INPUT -j", "-A INPUT -p tcp --dport 2222 -j ACCEPT\n-A INPUT -j")
@@ -37,6 +37,8 @@ echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu
 cat >/etc/iptables/rules.v4 <<'END'
 {RULES}END"""
 AUTHORIZE = "install -D -m 644 /root/.ssh/authorized_keys /home/ubuntu/.ssh/authorized_keys"
+OWN_ADDRESS = "10.0.2.15"
+LOOK_UP = f"zlayer exec shop/web -- /bin/busybox nslookup -type=a {HOST}"
 ANSWERS = ("y", "n", "")  # open the firewall; no messages; no backups
 
 
@@ -60,6 +62,10 @@ def follow_readme_behind_iptables(servers: ServerPair) -> None:
             with step("ship, and the site answers by HTTPS"):
                 assert f"https://{HOST}/" in terminal.type(ship)
                 assert terminal.type(PATIENT_CURL).endswith("hello")
+            with step("named like its site, the server gives containers its own address"):
+                server.run(f"echo 127.0.1.1 {HOST} >>/etc/hosts")
+                until(lambda: OWN_ADDRESS in server.run(LOOK_UP), "the container gets the address", server)
+                assert "127.0.1.1" in server.run(f"resolvectl query {HOST}")
             with step("the server boots again"):
                 server.power_off()
                 server.start_in_own_network(PUBLIC_PORTS)

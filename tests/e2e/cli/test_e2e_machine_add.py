@@ -174,6 +174,32 @@ def test_the_command_of_a_refusal_opens_the_firewall_and_closed_ports_only_warn(
         assert "visitors do not reach port 80 and 443" in shown
 
 
+@pytest.mark.long
+def test_a_worker_behind_a_closed_firewall_joins_in_one_attempt(tmp_path: Path, laptop: Laptop) -> None:
+    """The worker has no nft yet, which lists the rules."""
+    laptop.within_s = 300  # apt reads its lists
+    with (
+        Systemd(tmp_path, is_installed=False) as first,
+        Systemd(tmp_path, is_installed=False) as second,
+        package_proxy(laptop.space),
+    ):
+        laptop.connect(first, 1, "web-1")
+        laptop.connect(second, 2, "web-2")
+        remove_package(second, "nftables")
+        run(second, script_for_saved_rules())
+        assert laptop.add(f"root@{NET}.1").code == 0
+        words = ["machine", "add", f"root@{NET}.2", "--from", str(laptop.release)]
+        shown = laptop.type_at_terminal(words, {FIREWALL: "y"})
+        assert ("joined prod as web-2" in shown, "warning" in shown) == (True, False), shown
+
+
+def remove_package(server: Systemd, name: str) -> None:
+    """Remove a package, and let apt reach its mirror through `package_proxy`."""
+    proxies = "".join(f'Acquire::{scheme}::Proxy "http://{NET}.9:{PORT}";' for scheme in ("http", "https"))
+    run(server, "rm -f /var/lib/man-db/auto-update")  # its index of all manuals would take minutes
+    run(server, f"dpkg --remove --force-depends {name}; echo '{proxies}' >/etc/apt/apt.conf.d/zz-proxy")
+
+
 def decline_builds(tmp_path: Path, laptop: Laptop) -> list[str]:
     """Add the first server from a laptop without a builder. Return the arguments that the refusal of `ship` names."""
     (programs := tmp_path / "bin").mkdir()
@@ -220,9 +246,7 @@ def test_the_offer_and_the_advised_command_install_buildah(tmp_path: Path, lapto
     laptop.within_s = 400  # apt reads its lists
     with Systemd(tmp_path, is_installed=False) as server, package_proxy(laptop.space):
         laptop.connect(server, 1, "web-1")
-        proxies = "".join(f'Acquire::{scheme}::Proxy "http://{NET}.9:{PORT}";' for scheme in ("http", "https"))
-        run(server, "rm -f /var/lib/man-db/auto-update")  # its index of all manuals would take minutes
-        run(server, f"dpkg --remove --force-depends buildah; echo '{proxies}' >/etc/apt/apt.conf.d/zz-proxy")
+        remove_package(server, "buildah")
         advised = decline_builds(tmp_path, laptop)
         assert not server.path("/usr/bin/buildah").exists()
 
