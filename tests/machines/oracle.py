@@ -10,7 +10,7 @@ from rig.node.firewalls import ONLY_SSH_BY_IPTABLES
 
 from machines.build_cache import cached_folder
 from machines.by_ssh import write_app
-from machines.machine import identity
+from machines.machine import NET, identity
 from machines.readme import (
     HOST,
     PATIENT_CURL,
@@ -29,7 +29,7 @@ from machines.steps import step, until
 # Port 2222 is that of `Server.run`.
 RULES = ONLY_SSH_BY_IPTABLES.replace("-A INPUT -j", "-A INPUT -p tcp --dport 2222 -j ACCEPT\n-A INPUT -j")
 # The package would otherwise save the rules of the machine that prepares the disk. Without an address for the second
-# network card, a boot would wait for one.
+# network card, a boot would wait for one. It is private, so that the server is behind NAT.
 CLOSE = f"""for version in 4 6; do echo iptables-persistent iptables-persistent/autosave_v$version boolean false; done |
     debconf-set-selections
 apt-get install -qy --no-install-recommends sudo iptables-persistent
@@ -38,7 +38,7 @@ echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu
 : >/etc/iptables/rules.v6
 cat >/etc/iptables/rules.v4 <<'END'
 {RULES}END
-{identity(1)}"""
+{identity(1).replace(NET, "172.31.5")}"""
 AUTHORIZE = "install -D -m 644 /root/.ssh/authorized_keys /home/ubuntu/.ssh/authorized_keys"
 OWN_ADDRESS = "10.0.2.15"
 LOOK_UP = f"zlayer exec shop/web -- /bin/busybox nslookup -type=a {HOST}"
