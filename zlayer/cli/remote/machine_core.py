@@ -10,6 +10,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.cli.cluster.upgrade_core import release_key
+from zlayer.cli.remote.machine_firewall_core import write_remote_command
 from zlayer.errors import (
     ConfigError,
     ConflictError,
@@ -54,6 +55,8 @@ fi
 
 _LISTENER = re.compile(r'\S+ +\d+ +\d+ +\S+:(\d+) +\S+(?: +users:\(\("([^"]+)",pid=(\d+))?')
 _ERROR_LINE = re.compile(r"(?:zlayer|install\.sh): (.+)")
+# The forced command that cloud-init gives to root's keys (its ssh_util.py, DISABLE_USER_OPTS)
+_OTHER_USER = re.compile(r'Please login as the user "([a-z_][\w.-]*)" rather than', re.ASCII)
 _DETAIL_LINE = re.compile(r"  (where|why|try): (.+)")
 
 
@@ -222,10 +225,8 @@ def explain_closed_ports(visits: Sequence[Visit], firewall: str, login: str, *, 
     if not command:
         cause = f"{first.problem}; no rule of the machine's own firewall was found that drops them"
         fix = f"open {' and '.join(f'{port}/tcp' for port in ports)} in the provider's firewall, or in the router"
-    elif re.fullmatch(r"[\w ,/-]+", command):
-        fix = f"{login} {'sudo ' * has_sudo}{command}"
     else:
-        fix = f"{login} {shlex.quote(shlex.join(['sudo', 'sh', '-c', command]) if has_sudo else command)}"
+        fix = write_remote_command(command, login, has_sudo=has_sudo)
     return (
         f"warning: visitors do not reach port {' and '.join(map(str, ports))} at {first.address}\n"
         f"  why: {cause}\n  try: {fix}\n"
@@ -255,6 +256,20 @@ def explain_login_failure(messages: str, host: str, command: str, port: int = 0)
     if "Permission denied" in messages:
         fix += ". To use a key file: ssh-add FILE. Many providers allow only another user, such as ubuntu@ or admin@"
     return UnreachableError("ssh cannot log in", where=host, why=why, fix=fix)
+
+
+def suggest_other_user(answer: str, place: str, words: Sequence[str]) -> str:
+    """Return the command with the user that a machine's answer names; empty: it names none.
+
+    `place`: the machine as typed. `words`: all arguments of the command.
+    """
+    named = _OTHER_USER.search(answer)
+    if named is None:
+        return ""
+    other = f"{named[1]}@{complete_url(place).removeprefix('ssh://').rpartition('@')[2]}"
+    if place not in words:
+        words = ("machine", "add", place)
+    return shlex.join(["zlayer", *(other if word == place else word for word in words)])
 
 
 def remote_error(output: str, exit_code: int, host: str) -> ZlayerError:
