@@ -7,8 +7,8 @@ decreases. So a release works together with the one before and the one after it,
 last node was upgraded.
 
 To add a field to a record, an order or a report: give it a default. If ignoring it would be wrong, also add the field
-to `INTRODUCED_IN`, and raise `KNOWN.newest` once per release. `KNOWN.oldest` is at most the newest edition of the
-previous release.
+to `INTRODUCED_IN`, and raise `KNOWN.newest` once per release. A field of a service has its edition in its row
+(fields/rows.py). `KNOWN.oldest` is at most the newest edition of the previous release.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -16,7 +16,8 @@ from types import MappingProxyType
 
 import msgspec
 
-from zlayer.model.edge.http_rules import HttpRules
+from zlayer.model.fields.row import default_of
+from zlayer.model.fields.rows import ROWS
 
 FIRST = 1  # edition of a cluster without an EditionRecord
 
@@ -31,30 +32,17 @@ class Editions(msgspec.Struct, frozen=True):
 KNOWN = Editions(oldest=1, newest=7)
 INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record → its first edition
     {
-        "Endpoint.dns": 2,
-        "Endpoint.hidden": 2,
-        "ExtraHost.deployment": 2,
-        "ImageSpec.build": 2,
-        "Network.host_ports": 2,
-        "Network.host": 2,
-        "Network.share": 2,
+        **{
+            f"{record}.{name}": row.edition
+            for record, rows in ROWS.items()
+            for name, row in rows.items()
+            if row.edition > FIRST
+        },
         "PauseRecord.maintenance": 2,
         "PerNodeScale": 2,
-        "Placement.max_per_node": 2,
-        "Placement.near": 2,
-        "Placement.nodes": 2,
-        "Resources.gpus": 2,
-        "Resources.reserve": 2,
         "RunRecord.command": 2,
-        "Service.backup": 2,
-        "Service.borrowed": 2,
-        "Service.filled": 2,
-        "Service.follows": 2,
-        "Service.init_process": 2,
-        "Service.standby": 2,
         "ProviderRecord.client_id": 2,  # older nodes accept the tokens of people whose role was taken away
         "NoticeTarget.address": 2,
-        **{f"Endpoint.{name}": 2 for name in HttpRules.__struct_fields__},
         "Deployment.base": 3,
         "Deployment.environment": 3,
         "Deployment.generated": 3,
@@ -62,34 +50,17 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Deployment.branch": 3,
         "Deployment.data_from": 3,
         "VolumeRecord.seed": 3,
-        "Endpoint.cache": 3,
-        "Service.static": 3,
-        "Service.live_passwords": 3,
         "DeploymentRecord.unset_passwords": 3,
-        "Endpoint.sticky": 3,
-        "Service.keep_files": 4,
-        "Endpoint.buffering": 4,
-        "Endpoint.load_shedding": 4,
-        "Volume.backup": 4,
-        **{f"Service.{name}": 4 for name in ("restart", "like_docker", "groups", "stdin", "granted")},
-        **{f"Network.{name}": 4 for name in ("aliases", "internet", "closed_to")},
-        "Service.no_new_privileges": 4,
-        "Health.image_check": 4,
-        "Volume.mode": 4,
-        "Volume.owner": 4,
-        **{f"Volume.{name}": 4 for name in ("source", "image", "digest", "subpath", "shared")},
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
-        "BackupPolicy.continuous": 4,
-        "StandbyPolicy.synchronous": 5,
-        **dict.fromkeys(("Service.variables", "Deployment.variables", "SecretRecord.variable"), 6),
-        "Service.disposable": 6,
-        "Targets.concurrency": 6,
+        "Deployment.variables": 6,
+        "SecretRecord.variable": 6,
         "StandbyRecord.mark": 6,  # an older leader would never end the hold of a database
-        "Endpoint.http3": 7,
         "Origins.guesses": 7,
-        **dict.fromkeys(("Service.replaced", "Deployment.reaches", "Deployment.overridden"), 7),
-        **dict.fromkeys(("StoredVariable.reach", "StoredVariable.former"), 7),
+        "Deployment.reaches": 7,
+        "Deployment.overridden": 7,
+        "StoredVariable.reach": 7,
+        "StoredVariable.former": 7,
     }
 )
 
@@ -135,13 +106,9 @@ def _find_newer_fields(value: object, late: Collection[str]) -> Iterator[str]:
             field_value, name = getattr(value, field.name), f"{type(value).__name__}.{field.name}"
             if name not in late:
                 yield from _find_newer_fields(field_value, late)
-            elif field_value != _default(field):
+            elif field_value != default_of(field):
                 yield name
     elif isinstance(value, Mapping):
         yield from (name for item in value.values() for name in _find_newer_fields(item, late))
     elif isinstance(value, tuple | list | frozenset):
         yield from (name for item in value for name in _find_newer_fields(item, late))
-
-
-def _default(field: msgspec.structs.FieldInfo) -> object:
-    return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()

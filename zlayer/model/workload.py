@@ -1,7 +1,7 @@
 """Decides which changes of a service require new containers, by a fingerprint of the relevant fields.
 
-Changes of resources, scale, update, stop, labels, pull policy, dependencies, and most of health and endpoints are
-applied to running containers.
+The rows of fields/rows.py name these fields. Changes of the others, such as resources and scale, are applied to running
+containers.
 
 The fingerprint also includes the health check and the ports of endpoints, although containers do not contain them. A
 mistake there would make all replicas unhealthy at once. With a rollout, it affects only one new replica, and the
@@ -10,15 +10,19 @@ deployment is rolled back.
 
 import hashlib
 import weakref
+from collections.abc import Iterator
+from functools import cache
 
 import msgspec
 
 from zlayer.model.deployment import IN_ENDPOINT, Service
+from zlayer.model.fields.row import Change, default_of
+from zlayer.model.fields.rows import ROWS
 
 _DIGITS = 16
 
-# Each field is encoded completely. A field that a later version adds must be left out while it has its default,
-# otherwise an upgrade would replace every container.
+# The first release's fields, each encoded completely. A record among them that gets a new field needs a form without
+# it, like `_Mount`: otherwise an upgrade would replace every container.
 _FIELDS = (
     "command",
     "user",
@@ -37,7 +41,6 @@ _FIELDS = (
     "devices",
     "privileged",
 )
-_LATER_FIELDS = {"restart": "always", "like_docker": False, "no_new_privileges": False, "groups": (), "stdin": "closed"}
 
 # A `Volume` without `backup`, which containers do not notice
 _Mount = msgspec.defstruct("_Mount", ("name", "host", "tmpfs", "target", "read_only", "size_bytes", "per_replica"))
@@ -62,13 +65,44 @@ def fingerprint(service: Service) -> str:
 
 
 def _fingerprint(service: Service) -> str:
+    parts = _select_encoded(service) | dict(_select_by_rows(service, ""))
+    text = msgspec.json.encode(parts, order="deterministic")
+    return hashlib.sha256(text).hexdigest()[:_DIGITS]
+
+
+def _select_by_rows(value: object, path: str) -> Iterator[tuple[str, object]]:
+    """Yield the path and value of each field in `value` whose row says `replaces`, unless it has its default."""
+    if isinstance(value, msgspec.Struct):
+        for name, change, default in _list_deciding_fields(type(value)):
+            field_value = getattr(value, name)
+            if change == "parts":
+                yield from _select_by_rows(field_value, f"{path}{name}.")
+            elif field_value != default:
+                yield f"{path}{name}", field_value
+    elif isinstance(value, tuple | dict):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _select_by_rows(item, f"{path}{key}.")
+
+
+@cache
+def _list_deciding_fields(record: type[msgspec.Struct]) -> tuple[tuple[str, Change, object], ...]:
+    """Return the name, row and default of each field that `_select_by_rows` reads."""
+    rows = ROWS[record.__name__]
+    return tuple(
+        (field.name, rows[field.name].change, default_of(field))
+        for field in msgspec.structs.fields(record)
+        if rows[field.name].change in ("replaces", "parts")
+    )
+
+
+def _select_encoded(service: Service) -> dict[str, object]:
+    """Return the fields whose row says `encoded`, in the forms that the fingerprints of running containers have."""
     parts: dict[str, object] = {name: getattr(service, name) for name in _FIELDS}
     parts["volumes"] = [msgspec.convert(volume, _Mount, from_attributes=True) for volume in service.volumes]
     sources = {one.target: (one.subpath, one.image) for one in service.volumes if one.subpath or one.image}
     parts |= {"sources": sources} if sources else {}
     parts["image"] = service.image.name
     parts |= {"digest": service.image.digest} if service.image.digest else {}
-    parts |= {"restarts": service.restarts} if service.restarts else {}
     places = service.secret_places if service.secrets else {}  # a new password of an endpoint concerns only the proxy
     secrets = {name: used for name, used in service.secrets.items() if not places.get(name, "").startswith(IN_ENDPOINT)}
     secrets = {name: used for name, used in secrets.items() if name not in service.live_passwords}
@@ -77,11 +111,7 @@ def _fingerprint(service: Service) -> str:
         parts["replaced"] = {
             key: (one.list_pieces(), one.list_pieces(one.stored)) for key, one in service.replaced.items()
         }
-    parts |= {"filled": service.filled} if service.filled else {}
     parts["overlays"] = [service.network.overlays.service.enabled, service.network.overlays.global_.enabled]
-    parts |= {"keep_files": True} if service.keep_files else {}
-    parts |= {"init_process": True} if service.init_process else {}
-    parts |= {name: value for name, default in _LATER_FIELDS.items() if (value := getattr(service, name)) != default}
     parts |= {"internet": False} if not service.network.internet else {}
     parts |= {"image_check": False} if not service.health.image_check else {}
     tmpfs = {one.target: (one.mode, one.owner) for one in service.volumes if one.mode is not None or one.owner}
@@ -97,8 +127,7 @@ def _fingerprint(service: Service) -> str:
         parts |= {name: value} if value else {}
     parts |= {"check": service.health.check} if service.health.check is not None else {}
     parts |= {"ports": sorted({endpoint.port for endpoint in service.endpoints})} if service.endpoints else {}
-    text = msgspec.json.encode(parts, order="deterministic")
-    return hashlib.sha256(text).hexdigest()[:_DIGITS]
+    return parts
 
 
 def select_spec(workload: str, current: Service | None, own: Service | None) -> Service | None:

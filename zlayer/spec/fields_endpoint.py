@@ -67,10 +67,8 @@ def _omit(record: msgspec.Struct, field: Field) -> bool:
         return True
     if field.name in HTTP_RULES and getattr(record, field.target) == getattr(NO_RULES, field.target):
         return True
-    if field.name in ("host", "hidden", "sticky", "http3") and not getattr(record, field.target):
+    if field.name in ("host", "hidden", "sticky") and not getattr(record, field.target):
         return True
-    if field.name in ("buffering", "load_shedding"):  # command lines of earlier releases read the dump
-        return bool(getattr(record, field.target))
     return field.name == "path" and record.tls == "passthrough"
 
 

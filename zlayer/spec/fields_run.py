@@ -54,7 +54,7 @@ from zlayer.spec.scalar_shapes import (
     percent,
 )
 from zlayer.spec.shapes import INVALID, Choice, Flag, Integer, ListOf, OrNull, Ratio, Schema, Shape
-from zlayer.spec.tables import Draft, Field, Table, Variant, is_unused_new_field
+from zlayer.spec.tables import Draft, Field, Table, Variant
 
 _MAX_REPLICAS = 10_000
 _FIRST_PROBE_MS = HealthLimits().first_probe_s * 1000
@@ -241,8 +241,7 @@ class _HealthTable(Table):
 
 
 def _omit_from_health(record: msgspec.Struct, field: Field) -> bool:
-    is_default = field.name == "on_unhealthy" and isinstance(record, Health) and bool(record.restarts_late)
-    return is_default or is_unused_new_field(record, field)
+    return field.name == "on_unhealthy" and isinstance(record, Health) and bool(record.restarts_late)
 
 
 HEALTH = _HealthTable(
@@ -815,5 +814,4 @@ STANDBY = Table(
             "commit, and takes about 20 s instead of 2 minutes.",
         ),
     ),
-    omit=is_unused_new_field,
 )

@@ -69,7 +69,7 @@ from zlayer.spec.scalar_shapes import (
 )
 from zlayer.spec.shapes import Choice, Flag, Integer, ListOf, MapOf, ParsedScalar, Schema
 from zlayer.spec.static.fields import STATIC, ServiceTable
-from zlayer.spec.tables import Field, Table, is_unused_new_field
+from zlayer.spec.tables import Field, Table
 
 JOB_KINDS = frozenset({"job", "cron"})
 SERVICE_ONLY = ("scale", "update", "health", "standby", "restart")  # keys that a job or cron may not have
@@ -86,14 +86,13 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
         or (record.rtype in JOB_KINDS and field.name == "backup" and record.backup is None)
         or (record.rtype not in JOB_KINDS and field.name == "job")
         or (record.rtype != "cron" and field.name in CRON_ONLY)
-        or is_unused_new_field(record, field)
         or (field.name == "image" and record.static is not None and record.static.folder is not None)
     )
 
 
 def _omit_from_volume(record: msgspec.Struct, field: Field) -> bool:
-    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`, and earlier ones the others."""
-    return (field.name, getattr(record, field.name, None)) in (("tmpfs", False), ("backup", True), ("shared", False))
+    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`."""
+    return field.name == "tmpfs" and not getattr(record, field.target)
 
 
 COMMAND = Table(
@@ -207,7 +206,6 @@ NETWORK = Table(
     "Network",
     "The networks of the service, and which nodes may join it.",
     convert_value=translate.network,
-    omit=is_unused_new_field,
     fields=(
         Field(
             "overlays",

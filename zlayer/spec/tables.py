@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from zlayer.model.fields.rows import ROWS
 from zlayer.spec.document import Mapping, Node, Scalar, plain
 from zlayer.spec.mistakes import Path, Report, did_you_mean, show_text
 from zlayer.spec.shapes import INVALID, Choice, Converter, Mapped, Schema, Shape
@@ -42,22 +43,6 @@ class Field(msgspec.Struct, frozen=True):
     def summary(self) -> str:
         """The first paragraph of `doc`, for tables of fields."""
         return self.doc.partition("\n\n")[0]
-
-
-def is_unused_new_field(record: msgspec.Struct, field: Field) -> bool:
-    """Return whether the field has its default and is unknown to earlier command lines, which read dumps."""
-    return field.name in _NEW_FIELDS and getattr(record, field.target) == _NEW_FIELDS[field.name]
-
-
-_NEW_FIELDS: dict[str, object] = {
-    **dict.fromkeys(("keep_files", "like_docker", "no_new_privileges", "synchronous"), False),
-    **dict.fromkeys(("internet", "image_check"), True),
-    **dict.fromkeys(("groups", "aliases", "closed_to"), ()),
-    "restart": "always",
-    "stdin": "closed",
-    "continuous": None,
-    "disposable": None,
-}
 
 
 class Draft:
@@ -302,9 +287,15 @@ class Table(Mapped):
         written: dict[str, object] = {}
         for field in self.fields:
             field_value = None if field.is_short_form else getattr(value, field.target)
-            if field_value is not None and not (self._omit and self._omit(value, field)):
+            if field_value is not None and not self._is_omitted(value, field):
                 written[field.name] = field.shape.write(field_value)
         return written
+
+    def _is_omitted(self, record: msgspec.Struct, field: Field) -> bool:
+        row = ROWS.get(self.record.__name__, {}).get(field.target)
+        if row is not None and row.is_default_omitted and getattr(record, field.target) == self.defaults[field.target]:
+            return True
+        return self._omit is not None and self._omit(record, field)
 
     def inner(self, node: Node, value: object, path: Path) -> Iterator[tuple[Shape, Node, object, Path]]:
         if isinstance(value, Draft) and value.node is not None:
