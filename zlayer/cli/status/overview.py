@@ -14,6 +14,7 @@ from zlayer.cli.output import format_table, printable, slashed_name
 from zlayer.cli.tables import usage_cells
 from zlayer.model.api import CertificateView, DeploymentDetails, DeploymentProgress, NodeView, ServiceDetails
 from zlayer.model.cluster_api import NodeSummary
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.problems import ProblemList, ProblemView
 from zlayer.model.storage.data_summary import DataProblem, DataSummary
 
@@ -28,7 +29,6 @@ _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 _GOOD_NODE_STATES = ("ready", "joined")
 _GOOD_CERTIFICATE_STATES = ("ok", "issuing", "self-signed")
-_ADVICE_KINDS = ("downtime", "failover", "no-backup", "no-volume", "target-images")
 _SHOWN_EFFECTS = 3
 _MIN_ERROR_SHARE = 0.01  # share of a service's requests; fewer errors are not reported
 _MIN_ERROR_COUNT = 5
@@ -137,7 +137,7 @@ def _finding(problem: ProblemView, parts: Sequence[ProblemView]) -> Finding:
     is_change = problem.kind == "change"
     text = f"{problem.headline}: {problem.cause}" if problem.cause else problem.headline
     state = "in progress" if is_change else problem.severity
-    is_advice = problem.kind in _ADVICE_KINDS or (problem.kind, problem.subject) == ("messages", "address")
+    is_advice = row_of(problem.kind).is_advice or (problem.kind, problem.subject) == ("messages", "address")
     return Finding(
         state,
         problem.subject,

@@ -8,6 +8,7 @@ import msgspec
 
 from zlayer.base.units import format_size
 from zlayer.cli.output import format_local_time, format_table, printable
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.history import HistoryView, Outage, PathFigures, PathHistory, ServiceUsage
 
 SHOWN_PATHS = 20
@@ -16,8 +17,6 @@ SHOWN_MARKS = 8  # of deploys, and of runs and backups
 SHOWN_OUTAGES = 8
 NOTABLE_MILLICORES = 100
 NOTABLE_PRESSURE = 10  # percent
-DOWN = ("service", "node")  # the kinds of outages during which their subject did not run
-CAUSES = (*DOWN, "failover", "disk", "volume")  # the kinds of outages that often explain others
 _COLUMNS: Mapping[str, Callable[[PathHistory], str]] = {
     "SERVICE": lambda path: path.service.partition("/")[2],
     "PATH": lambda path: path.path,
@@ -72,7 +71,8 @@ def _describe_outages(target: str, view: HistoryView) -> Iterator[str]:
     """Yield the longest outages, those of other services and of nodes first, and then the kills."""
     longest = sorted(view.outages, key=lambda outage: outage.at - (outage.until or view.until))[:SHOWN_OUTAGES]
     for outage in sorted(
-        longest, key=lambda outage: (outage.kind not in CAUSES, _is_own(outage.subject, target), outage.at)
+        longest,
+        key=lambda outage: (not row_of(outage.kind).explains_others, _is_own(outage.subject, target), outage.at),
     ):
         yield ("" if _is_own(outage.subject, target) else "meanwhile: ") + _describe_outage(outage)
     if len(view.outages) > SHOWN_OUTAGES:
@@ -89,9 +89,9 @@ def _describe_outage(outage: Outage) -> str:
     start = format_local_time(outage.at)
     if outage.until == outage.at:
         return f"at {start}, {outage.summary}{cause}"
-    if outage.kind in DOWN and outage.until is None:
+    if row_of(outage.kind).is_down and outage.until is None:
         return f"{outage.subject} has been down since {start}{cause}"
-    if outage.kind in DOWN and outage.until is not None:
+    if row_of(outage.kind).is_down and outage.until is not None:
         return f"{outage.subject} was down {_describe_range(outage.at, outage.until)}{cause}"
     when = f"since {start}" if outage.until is None else _describe_range(outage.at, outage.until)
     return f"{when}, {outage.summary}{cause}"

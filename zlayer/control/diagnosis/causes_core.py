@@ -9,10 +9,8 @@ from zlayer.model.api import ServiceDetails
 from zlayer.model.deployment import Deployment
 from zlayer.model.diagnosis.advice_core import is_progress, kind_of, rank
 from zlayer.model.diagnosis.conditions import ConditionSeverity
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.problems import ProblemView
-
-# Kinds of problems that keep a running service from storing its data, the widest first
-_STORAGE_KINDS = ("disk", "volume")
 
 
 class Outage(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,11 +62,9 @@ def may_follow(service: ServiceDetails) -> bool:
 
 def _find_full_storage(service: ServiceDetails, errors: Sequence[ProblemView]) -> Outage | None:
     name = f"{service.deployment}/{service.name}".lower()
-    for kind in _STORAGE_KINDS:
-        for problem in errors:
-            if problem.kind == kind and name in map(str.lower, problem.services):
-                return _outage_of(service, problem)
-    return None
+    full = [one for one in errors if row_of(one.kind).storage_rank and name in map(str.lower, one.services)]
+    widest = min(full, key=lambda problem: row_of(problem.kind).storage_rank, default=None)
+    return None if widest is None else _outage_of(service, widest)
 
 
 def _find_outage(service: ServiceDetails, errors: Sequence[ProblemView]) -> Outage | None:

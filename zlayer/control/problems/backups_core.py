@@ -120,7 +120,7 @@ def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
             subject, place = f"{name} at {known.target or 'a target'}", known.target or "any target"
             yield Good("continuous", subject)
             if known.is_late(now):
-                late = _of_service(name, "continuous")(
+                late = _of_service(name, kind="continuous")(
                     subject=subject,
                     summary=f"changes of {name} since {_format_time(known.waiting_since)} have not reached {place}",
                     cause=known.problem or "the upload hangs, or is slower than the changes",
@@ -140,7 +140,7 @@ def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
                 )
             if (gap := known.gap) is not None and now < (gap[1] or now) + GAP_LISTED_S:
                 end = f"to {_format_time(gap[1])}" if gap[1] else "until a new base is complete"
-                yield _of_service(name, "gap")(
+                yield _of_service(name, kind="gap")(
                     subject=subject,
                     summary=f"{place} lacks the changes of {name} from {_format_time(gap[0])} {end}",
                     cause="they were given up before they could fill the database's disk",
@@ -238,7 +238,7 @@ def find_failovers(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the recent failovers, and the former databases that may have commits which their standbys lacked."""
     for standby in status.standbys:
         if standby.failover and now < standby.failover_at + FAILOVER_LISTED_S:
-            yield _of_service(standby.service, "failover")(
+            yield _of_service(standby.service, kind="failover")(
                 subject=standby.service,
                 summary=f"{standby.service} has failed over to its standby",
                 cause=standby.failover,
@@ -295,7 +295,7 @@ def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Findin
     lasting = {progress.deployment.name for progress in status.deployments if not progress.deployment.branch}
     for name in status.unprotected:
         if name.partition("/")[0] in lasting:
-            yield _of_service(name, "no-backup")(
+            yield _of_service(name, kind="no-backup")(
                 subject=name,
                 summary=f"the data of {name} is in no backup",
                 command="add `backup: {}` to the service, or `backup: {schedule: never}`",
@@ -310,7 +310,7 @@ def find_unmounted_databases(status: ClusterStatus, _now: float) -> Iterator[Fin
             warning, fix = _describe_unmounted_data(observed.record.spec, service, statuses)
             if warning:
                 name = f"{deployment}/{service}"
-                yield _of_service(name, "no-volume")(subject=name, summary=f"{name}: {warning}", command=fix)
+                yield _of_service(name, kind="no-volume")(subject=name, summary=f"{name}: {warning}", command=fix)
 
 
 def _describe_unmounted_data(spec: Deployment, service: str, statuses: Sequence[AllocationStatus]) -> tuple[str, str]:

@@ -13,13 +13,12 @@ from msgspec.structs import replace
 from zlayer.control.diagnosis.causes_core import Causes, may_follow
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.history_core import view_of
-from zlayer.control.problems.kinds_core import FAILING_PATH, SLOW_PATH, Problem, problem_id, without_output
+from zlayer.control.problems.kinds_core import Problem, problem_id, without_output
 from zlayer.control.problems.services_core import explain_exit
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.diagnosis.advice_core import advise
+from zlayer.model.diagnosis.problem_kinds import FAILING_PATH, SLOW_PATH, row_of
 
-# Kinds of problems that an outage of something else can cause
-_EFFECTS = ("service", "replicas", "requests", "restarts", "path", "job", FAILING_PATH, SLOW_PATH)
 _RUN_BEFORE_S = 600.0  # a run is suspected of a lock if it has begun so shortly before the first failed request
 _MARGIN_S = 15.0  # nodes count the results of requests at intervals
 
@@ -96,7 +95,7 @@ def _link(
 ) -> Problem:
     name = f"{service.deployment}/{service.name}"
     own = {other.kind: other for other in related if name.lower() in map(str.lower, other.services)}
-    outage = causes.find(service.name) if problem.kind in _EFFECTS else None
+    outage = causes.find(service.name) if row_of(problem.kind).may_be_effect else None
     if outage is not None and (outage.service == service.name or may_follow(service)):
         concurrent, fix = without_output(outage.summary), outage.fix or problem.fix
         linked = replace(problem, concurrent=concurrent, fix=fix, part_of=outage.problem, keeps_entry=True)

@@ -1,5 +1,4 @@
-"""What finders yield, and the table of kinds: when a problem is worth a message, and what its solution is called.
-Pure."""
+"""What finders yield. Each kind of problem has a row in zlayer/model/diagnosis/problem_kinds.py. Pure."""
 
 import re
 from collections.abc import Mapping, Set
@@ -13,91 +12,6 @@ from zlayer.model.problems import Severity
 # Output of health checks and init steps (zlayer.node.probes), and of backup tools
 _OUTPUT = re.compile(r"( exited with code -?\d+): .*", re.DOTALL)
 _MAX_CAUSE = 300
-FAILING_PATH = "failing-path"
-SLOW_PATH = "slow-path"
-RATE_LIMIT = "rate-limit"
-REMOVED_HOST = "removed-host"
-BROKEN = "failed"  # the occurrence of a disk that does not work
-
-
-class Kind(msgspec.Struct, frozen=True):
-    """How messages treat one kind of problem. Times are names of fields of `NoticeLimits`; empty: none."""
-
-    solved: str = "the problem with {} is solved"  # gets the subject; empty: the end is no message
-    delay: str = ""  # how long a problem lasts before a message
-    absent: str = ""  # how long it is absent before it counts as solved
-    has_good: bool = False  # its finder yields `Good` for each subject, so any other subject was removed or stopped
-    is_repeated: bool = True  # a message reminds of it every day
-    is_immediate: bool = False  # each one is sent at once, even beyond the limit: the next one would replace it
-    outage: str = ""  # what was the matter, before "from … to …" in the message of its end; gets the subject
-    solved_by_occurrence: Mapping[str, str] = {}  # in place of `solved`
-
-
-KINDS: Mapping[str, Kind] = {
-    "deploy": Kind("a later deploy of {} works", has_good=True),
-    "rollout": Kind("the rollout of {} no longer waits", "degraded_after_s"),
-    "service": Kind("{} is ready again", "service_after_s", "service_absent_s", has_good=True, outage="{} was down"),
-    "replicas": Kind(
-        "{} has all its replicas again",
-        "degraded_after_s",
-        "service_absent_s",
-        has_good=True,
-        outage="{} lacked replicas",
-    ),
-    "requests": Kind(
-        "{} answers again",
-        "requests_after_s",
-        "service_absent_s",
-        has_good=True,
-        outage="{} was down for most requests",
-    ),
-    # The delay outlasts the seconds in which a lost database still counts as ready
-    "path": Kind("{} no longer runs", "requests_after_s", "service_absent_s", is_repeated=False),
-    # Their end is no message: it may only mean that the visitors stay away
-    RATE_LIMIT: Kind("", "requests_after_s", "degraded_after_s", is_repeated=False),
-    REMOVED_HOST: Kind("", "requests_after_s", "degraded_after_s", is_repeated=False),
-    "restarts": Kind("{} is no longer restarted", has_good=True),
-    "volume": Kind("the volumes of {} have space again", absent="service_absent_s"),
-    "dns": Kind("the DNS records of {} are written again", "degraded_after_s"),
-    "job": Kind("the job {} succeeded", has_good=True),
-    "missed-run": Kind("", "service_after_s", is_repeated=False),
-    "skipped-runs": Kind("", is_repeated=False),
-    "certificate": Kind("the certificate {} was renewed", "service_after_s", has_good=True),
-    "node": Kind(
-        "node {} reports again", "node_after_s", "node_absent_s", has_good=True, outage="{} was down or cut off"
-    ),
-    "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),
-    "disk": Kind(
-        "the disk of {} has enough space again",
-        has_good=True,
-        solved_by_occurrence={BROKEN: "the disk of {} works again"},
-    ),
-    "connections": Kind("{} has free connections again", "service_after_s", "service_absent_s"),
-    "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
-    "continuous": Kind("the changes of {} are uploaded again", has_good=True),
-    "gap": Kind("", is_repeated=False),
-    "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
-    "no-target": Kind("there is a backup target now", "backup_after_s"),
-    "fork": Kind("the fork of the {} is settled"),
-    "record": Kind("the records of the {} can be read again"),
-    "failover": Kind("", is_repeated=False, is_immediate=True),
-    "stray-data": Kind(""),
-    "missing-data": Kind("", "backup_after_s", is_repeated=False),
-    "unused-backup": Kind("", "backup_after_s", is_repeated=False),
-    "messages": Kind("messages can be sent again"),
-    "no-volume": Kind(
-        "{} has no data outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False
-    ),
-    "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
-    "images": Kind("{} has all uploaded images"),
-    "lost-image": Kind("{} no longer lacks its image"),
-    "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
-    "downtime": Kind("", is_repeated=False),
-    "run": Kind("the run {} has ended"),
-    "push": Kind("pushes to {} are deployed again", "service_after_s", has_good=True),
-    "push-warning": Kind("", is_repeated=False),
-    "key": Kind("the key {} needs no attention any more", is_repeated=False),
-}
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
@@ -167,11 +81,6 @@ class Observation(msgspec.Struct, frozen=True):
 def problem_id(kind: str, subject: str) -> str:
     """Return the ID of a problem."""
     return f"{kind}/{subject}"
-
-
-def kind_of(name: str) -> Kind:
-    """Return the row of a kind. Problems of a kind without a row are sent at once."""
-    return KINDS.get(name, Kind())
 
 
 def without_output(text: str) -> str:

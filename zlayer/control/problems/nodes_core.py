@@ -5,10 +5,11 @@ from collections.abc import Iterator, Mapping
 from zlayer.base.units import format_size
 from zlayer.control.nodes.cluster_nodes_core import WRONG_CLOCK_S, describe_unreached
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import BROKEN, Finding, Good, Problem, Undecided
+from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.api import ServiceDetails
 from zlayer.model.databases.recognition import find_place
 from zlayer.model.diagnosis.former_messages_core import read_message
+from zlayer.model.diagnosis.problem_kinds import BROKEN
 from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.machine import OTHER_FILES, MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats

@@ -3,16 +3,13 @@
 from collections.abc import Collection, Iterable, Sequence
 
 from zlayer.control.diagnosis.needs_core import Needs
-from zlayer.control.problems.kinds_core import FAILING_PATH, RATE_LIMIT, REMOVED_HOST, SLOW_PATH
 from zlayer.model.deployment import Deployment
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.history import Outage, PathHistory
 from zlayer.model.problems import DOWNTIME, ProblemView
 
 # A problem is noticed some time after the first failed request, and an app needs some time to connect again
 MARGIN_S = 60.0
-_MOMENTS = ("failover", DOWNTIME)  # these stay listed for a while after they have happened
-# Warnings that visitors may notice
-_INTERRUPTIONS = ("failover", "restarts", "node", FAILING_PATH, SLOW_PATH, RATE_LIMIT, REMOVED_HOST)
 
 
 def select_outages(
@@ -61,7 +58,7 @@ def list_needs(spec: Deployment, service: str) -> set[str]:
 def _interrupts(problem: ProblemView, services: set[str]) -> bool:
     if problem.kind == DOWNTIME:  # of all servers
         return True
-    is_interruption = problem.severity == "error" or problem.kind in _INTERRUPTIONS
+    is_interruption = problem.severity == "error" or row_of(problem.kind).is_interruption
     return is_interruption and not services.isdisjoint(problem.services)
 
 
@@ -83,5 +80,5 @@ def _to_outage(problem: ProblemView) -> Outage:
         # A needed service that an operator has stopped has no problem of its own
         services=tuple(filter(None, dict.fromkeys((*problem.services, problem.concurrent_service)))),
         at=problem.since,
-        until=problem.since if problem.kind in _MOMENTS else problem.solved_at,
+        until=problem.since if row_of(problem.kind).is_moment else problem.solved_at,
     )

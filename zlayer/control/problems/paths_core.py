@@ -7,11 +7,12 @@ from itertools import pairwise
 import msgspec
 
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import FAILING_PATH, Finding, Problem, Undecided
+from zlayer.control.problems.kinds_core import Finding, Problem, Undecided
 from zlayer.control.problems.outages_core import had_outage
 from zlayer.control.problems.services_core import is_down
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.diagnosis.advice_core import Place, advise
+from zlayer.model.diagnosis.problem_kinds import FAILING_PATH
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.records import DEPLOYED, RevisionRecord
 

@@ -6,9 +6,10 @@ from msgspec.structs import replace
 
 from zlayer.base.units import format_duration
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import RATE_LIMIT, REMOVED_HOST, SLOW_PATH, Finding, Problem
+from zlayer.control.problems.kinds_core import Finding, Problem
 from zlayer.model.deployment import Service
 from zlayer.model.diagnosis.advice_core import Place, advise
+from zlayer.model.diagnosis.problem_kinds import RATE_LIMIT, REMOVED_HOST, SLOW_PATH
 from zlayer.model.edge.results import TurnedAway
 
 

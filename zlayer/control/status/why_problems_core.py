@@ -3,12 +3,11 @@
 from collections.abc import Sequence
 
 from zlayer.control.diagnosis.causes_core import Outage
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.problems import ProblemView, name_cause_first
 from zlayer.model.why import WhyFact
 
 NEEDS = "needs"  # the name of the fact about a needed service
-_NAMES = {"check": "machine", "no-backup": "backup", "failing-path": "path", "slow-path": "path"}
-_OF_VISITORS = ("path", "rate-limit", "removed-host")  # names of the notes that visitors notice
 
 
 def with_problems(
@@ -18,13 +17,14 @@ def with_problems(
     comes first, since it matters more than other notes."""
     reported = {fact.name for fact in facts if fact.state != "ok"}
     added = [
-        _fact(problem, service, has_outage=outage is not None)
+        (row_of(problem.kind).is_seen_by_visitors, _fact(problem, service, has_outage=outage is not None))
         for problem in problems
         if service.lower() in map(str.lower, problem.services)
         if not (problem.condition or problem.kind in reported or (outage is not None and problem.id == outage.problem))
     ]
-    first = [fact for fact in added if fact.name in _OF_VISITORS]
-    return [*first, *facts, *(fact for fact in added if fact not in first)]
+    first = [fact for is_seen, fact in added if is_seen]
+    last = [fact for is_seen, fact in added if not is_seen]
+    return [*first, *facts, *last]
 
 
 def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
@@ -32,11 +32,12 @@ def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:
     # The cause of a full disk names other deployments, which the caller may not be allowed to see
     text = f"{summary}: {problem.cause}" if problem.cause and problem.kind != "disk" else summary
     fix = f"zlayer logs {service}" if problem.advice.startswith("zlayer why") else problem.advice
-    name = _NAMES.get(problem.kind, problem.kind)
+    row = row_of(problem.kind)
+    name = row.fact or problem.kind
     # A lost node that the service still needs is a condition of its replica
     if (problem.severity == "error" and problem.kind != "node") or problem.kind == "job":
         return WhyFact(name=name, state="wrong", text=text, cause=text, fix=fix)
-    return WhyFact(name=name, state="note", text=text, cause=text if name in _OF_VISITORS else "", fix=fix)
+    return WhyFact(name=name, state="note", text=text, cause=text if row.is_seen_by_visitors else "", fix=fix)
 
 
 def describe_outage(outage: Outage, service: str, worst: WhyFact, *, may_follow: bool, is_waiting: bool) -> WhyFact:

@@ -9,7 +9,7 @@ import msgspec
 
 from zlayer.base.redact import without_controls
 from zlayer.base.units import format_duration
-from zlayer.control.problems.kinds_core import kind_of
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.notices import OpenProblem
 from zlayer.model.problems import Severity, name_cause_first
 from zlayer.observability.notifications.notices_core import News, Problems, affected_services
@@ -163,7 +163,7 @@ def _render(note: ProblemNote, entries: Sequence[ProblemNote], problems: Problem
 def _render_solved(note: ProblemNote, problem: OpenProblem, resolved_at: float) -> str:
     """The message may arrive minutes later, even during the next outage, so it has the times."""
     lines = [f"{_solution(problem)}, after {format_duration(resolved_at - note.since)}"]
-    if outage := kind_of(note.kind).outage:
+    if outage := row_of(note.kind).outage:
         start, end = (datetime.fromtimestamp(at, UTC) for at in (note.since, resolved_at))
         end_format = "%H:%M:%S" if start.date() == end.date() else "%Y-%m-%d %H:%M:%S"
         span = f"from {start:%Y-%m-%d %H:%M:%S} to {end:{end_format}} UTC"
@@ -181,7 +181,7 @@ def _render_solved(note: ProblemNote, problem: OpenProblem, resolved_at: float) 
 def _solution(problem: OpenProblem) -> str:
     if problem.is_gone:
         return f"{problem.subject} was stopped or removed"
-    kind = kind_of(problem.real_kind)
+    kind = row_of(problem.real_kind)
     return kind.solved_by_occurrence.get(problem.occurrence, kind.solved).format(problem.subject)
 
 

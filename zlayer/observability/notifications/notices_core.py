@@ -10,7 +10,8 @@ from typing import Literal, get_args
 import msgspec
 
 from zlayer.config import NoticeLimits
-from zlayer.control.problems.kinds_core import Observation, Problem, kind_of, problem_id, without_output
+from zlayer.control.problems.kinds_core import Observation, Problem, problem_id, without_output
+from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.notices import DeliveryRecord, Notified, OpenProblem, ProblemKind
 
 Problems = Mapping[str, OpenProblem]  # by ID
@@ -42,14 +43,12 @@ def update_problems(
         after: OpenProblem | None
         if problem is not None and not problem.is_silent:
             after = _update_present(before, problem, now, limits)
-        elif (
-            before is None or before.severity == "notice" or not kind_of(before.real_kind).solved
-        ):  # the end is no news
+        elif before is None or before.severity == "notice" or not row_of(before.real_kind).solved:  # the end is no news
             after = None
         elif problem is not None or key in observation.undecided or before.resolved_at is not None:
             after = before if before.notified or before.resolved_at is not None else _while_unknown(before, now)
         else:
-            is_gone = kind_of(before.real_kind).has_good and key not in observation.good
+            is_gone = row_of(before.real_kind).has_good and key not in observation.good
             after = _update_absent(before, now, limits, is_gone=is_gone)
         if after is not None:
             updated[key] = after
@@ -204,7 +203,7 @@ def find_due(
             for key, problem in sorted(problems.items())
             if key not in included and _knows(target, problem) and _is_repeated(problem)
         ]
-    is_immediate = any(kind_of(problems[item.id].real_kind).is_immediate for item in news)
+    is_immediate = any(row_of(problems[item.id].real_kind).is_immediate for item in news)
     at = min(item.at for item in news) + (0.0 if is_immediate else limits.group_s)
     if delivery.failures:
         at = max(at, retry_at(delivery, now, limits))
@@ -254,7 +253,7 @@ def _with_notices(
 
 
 def _is_repeated(problem: OpenProblem) -> bool:
-    return problem.severity != "notice" and kind_of(problem.real_kind).is_repeated
+    return problem.severity != "notice" and row_of(problem.real_kind).is_repeated
 
 
 def retry_at(delivery: DeliveryRecord, now: float, limits: NoticeLimits) -> float:
@@ -355,8 +354,8 @@ def affected_services(key: str, problems: Problems) -> Sequence[str]:
 
 
 def _delay_s(kind: str, limits: NoticeLimits) -> float:
-    return float(getattr(limits, kind_of(kind).delay, 0.0))
+    return float(getattr(limits, row_of(kind).delay, 0.0))
 
 
 def _absent_s(kind: str, limits: NoticeLimits) -> float:
-    return float(getattr(limits, kind_of(kind).absent, 0.0))
+    return float(getattr(limits, row_of(kind).absent, 0.0))

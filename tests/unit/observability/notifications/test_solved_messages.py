@@ -1,7 +1,8 @@
 """What the message about a solved problem says of it."""
 
 from zlayer.config import NoticeLimits
-from zlayer.control.problems.kinds_core import BROKEN, Observation, Problem
+from zlayer.control.problems.kinds_core import Observation, Problem
+from zlayer.model.diagnosis.problem_kinds import BROKEN
 from zlayer.observability.notifications.message import create_message
 from zlayer.observability.notifications.notices_core import News, update_problems
 
