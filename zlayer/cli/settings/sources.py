@@ -25,6 +25,8 @@ OTHER_VARIABLES = frozenset(
         "ZLAYER_TOKEN",
         "ZLAYER_SERVER",
         "ZLAYER_ID_TOKEN",
+        "ZLAYER_RUN_CODE",
+        "ZLAYER_RUN_SOCKET",
         "ZLAYER_DEPLOYMENT",
         "ZLAYER_URL",  # in the containers of a Django app
         "ZLAYER_PATH",  # there, too

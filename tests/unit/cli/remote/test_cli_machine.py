@@ -311,7 +311,7 @@ def test_setup_waits_for_another_apt_get(lacking: Path) -> None:
 
 def test_setup_with_print_runs_nothing(lacking: Path) -> None:
     done = setup(lacking, "--print")
-    assert (done.returncode, re.findall("^apt-get .*conmon$", done.stdout, re.MULTILINE) != []) == (0, True)
+    assert (done.returncode, re.findall("^apt-get .* conmon ", done.stdout, re.MULTILINE) != []) == (0, True)
     assert not (lacking / "log").exists()
 
 
@@ -325,14 +325,14 @@ def test_setup_without_a_terminal_needs_yes(lacking: Path) -> None:
 @pytest.mark.root
 def test_setup_runs_the_commands_that_it_prints(lacking: Path) -> None:
     assert setup(lacking, "--yes").returncode == 0
-    assert (lacking / "log").read_text().splitlines()[-1].endswith("conmon")
+    assert (lacking / "log").read_text().splitlines()[-1].endswith("conmon git git-lfs openssh-client")
 
 
 @pytest.mark.root
 def test_a_dead_repository_does_not_end_the_setup(lacking: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("APT_UPDATE_CODE", "100")
     assert setup(lacking, "--yes").returncode == 0
-    assert (lacking / "log").read_text().splitlines()[-1].endswith("conmon")
+    assert (lacking / "log").read_text().splitlines()[-1].endswith("conmon git git-lfs openssh-client")
 
 
 @pytest.mark.root
