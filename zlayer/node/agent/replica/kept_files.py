@@ -26,7 +26,7 @@ from zlayer.node.runtime import ContainerSpec
 log = logging.getLogger(__name__)
 
 FIRST_SEARCH_S = 10.0  # the pause between two searches for data doubles from this
-LAST_SEARCH_S = 600.0  # with twice WATCH_S, it stays below the 15 minutes that docs/volumes.md promises
+LAST_SEARCH_S = 600.0  # with twice WATCH_S, it stays below the 15 minutes that docs/limits.md promises
 WATCH_S = 60.0
 MAX_REPORTED = 5  # paths in a replica's status
 
