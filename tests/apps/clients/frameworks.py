@@ -1,4 +1,4 @@
-"""The files and URLs of docs/frameworks.md, as the page has them."""
+"""The files and URLs of docs/dockerfile.md, as the page has them."""
 
 import contextlib
 import json
@@ -18,7 +18,7 @@ from apps.clients.short_forms import rotate_secret
 from apps.images.publish import write_to_registry
 from apps.server import CLIENT_ADDRESS
 
-PAGE = ROOT / "docs/frameworks.md"
+PAGE = ROOT / "docs/dockerfile.md"
 # The image that stands for the stages of the framework's Dockerfile, by its heading
 BUILDS = {
     "Django": "example/shop:1",

@@ -1,4 +1,4 @@
-"""The commands in the guide work as described: those of docs/install.md, first-app.md, from-compose.md and others.
+"""The commands in the guide work as described: those of docs/install.md, from-compose.md and others.
 
 They run on a machine with systemd; a local ACME server issues the certificates.
 """
@@ -17,8 +17,7 @@ from rig.systemd import Systemd
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 URL = "file:///srv/releases"
-_, ACCEPT, SHIP = pasted("first-app.md")  # the section for ssh alone
-_, FROM_ARCHIVE, _, _, GO_BACK, REMOVE, _ = pasted("install.md")
+_, FROM_ARCHIVE, _, _, ACCEPT, SHIP, GO_BACK, REMOVE, _ = pasted("install.md")
 INSTALL = f"(cd /srv/releases\n{FROM_ARCHIVE})\n{ACCEPT}"
 TRUSTING = {"CURL_CA_BUNDLE": f"{LAPTOP}/root.pem"}
 YES = {"ZLAYER_AUTO_CONFIRM": "yes"}
