@@ -149,8 +149,8 @@ def follow_readme(servers: ServerPair) -> None:
 
 
 def read_commands() -> list[str]:
-    """Return the README's three commands."""
-    return re.findall(r"^\$ (.*?)(?: +#.*)?$", (ROOT / "README.md").read_text(), re.MULTILINE)
+    """Return the README's first three commands. The later ones need a git host."""
+    return re.findall(r"^\$ (.*?)(?: +#.*)?$", (ROOT / "README.md").read_text(), re.MULTILINE)[:3]
 
 
 @contextlib.contextmanager

@@ -46,6 +46,12 @@ def quoted_failover():
     return "| {} s | Patroni: {} s |".format(*seconds)
 
 
+def quoted_apps():
+    text = (ROOT / "docs" / "frameworks.md").read_text()
+    [(tried, working)] = re.findall(r"^Of (\d+) public apps .* \*\*(\d+) worked", text, re.MULTILINE)
+    return f"[Of {tried} public apps](docs/frameworks.md#how-this-is-tested), {working} worked without an edit"
+
+
 def pull_row(program, form):
     names = ("pull-8x64m", "pull-40-small", "repull-one-changed")
     return " | ".join(form.format(case("images", name)["beside"]["cpu s"][program]["median"]) for name in names)
@@ -80,6 +86,7 @@ QUOTES = [
     ("README.md", "| {:.2f} s | haproxy: {:.1f} s; Caddy: {:.1f} s; nginx: {:.1f} s |".format(*BESIDE_IMAGES)),
     ("README.md", "| {:.0f} µs | nginx 1.26: {:.0f} µs |".format(*SMALL_REQUEST)),
     ("README.md", quoted_failover()),
+    ("README.md", quoted_apps()),
     ("docs/operate.md", f"| {STACK_MEMORY[0]:.0f} MB, with the containers' monitors"),
     ("docs/operate.md", f"and {median('lifecycle-compose', 'stack-idle-cpu'):.1f} % of a core |"),
     ("README.md", f"{MAX_NODES} nodes; {SCHEDULER.addresses_of_node} containers on each node"),
