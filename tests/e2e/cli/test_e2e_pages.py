@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 URL = "file:///srv/releases"
 _, FROM_ARCHIVE, _, _, ACCEPT, SHIP, GO_BACK, REMOVE, _ = pasted("install.md")
+*_, MANAGE_VOLUMES, BACK_UP_VOLUME, RESTORE_VOLUME = pasted("volumes.md")
 INSTALL = f"(cd /srv/releases\n{FROM_ARCHIVE})\n{ACCEPT}"
 TRUSTING = {"CURL_CA_BUNDLE": f"{LAPTOP}/root.pem"}
 YES = {"ZLAYER_AUTO_CONFIRM": "yes"}
@@ -148,14 +149,13 @@ def test_the_guides_commands_work_on_one_node(server: Systemd, laptop: Laptop, t
     laptop.paste(pasted("metrics.md")[0].replace("/etc/prometheus/", ""), "/root")
     server.wait(lambda: server.run("curl", "-fsS", "10.0.0.5:9100/metrics").returncode == 0, "the metrics")
     assert laptop.paste(pasted("remote.md")[1], "/root").count("\n") == 2  # only the token and the key
-    assert "shop/data" in laptop.paste(pasted("volumes.md")[0].splitlines()[0], "/root")
+    assert "shop/data" in laptop.paste(MANAGE_VOLUMES.splitlines()[0], "/root")
 
 
 @pytest.mark.long
 def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, laptop: Laptop, tmp_path: Path) -> None:
     [look] = pasted("operate.md")
     restore, _, back_up = pasted("recovery.md")
-    _, back_up_data, restore_data = pasted("volumes.md")
     laptop.paste(INSTALL, "/root")
     laptop.has_built("shop:v1", 8080, tmp_path)
     laptop.paste("docker save shop:v1 | zlayer push -", "/root")
@@ -173,9 +173,9 @@ def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, lapt
 
     laptop.paste("zlayer secret set password --random", "/root")
     laptop.paste("zlayer exec shop/db -- sh -c 'echo paid >/data/ledger'", "/root")
-    laptop.paste(back_up_data, "/root")
+    laptop.paste(BACK_UP_VOLUME, "/root")
     laptop.paste("zlayer exec shop/db -- rm /data/ledger", "/root")
-    laptop.paste(restore_data, "/root")
+    laptop.paste(RESTORE_VOLUME, "/root")
     assert server.zlayer("exec", "shop/db", "--", "cat", "/data/ledger") == "paid\n"
 
     server.path("/root/zlayer.key").write_text(laptop.paste("zlayer backup key", "/root"))
