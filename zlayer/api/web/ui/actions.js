@@ -1,7 +1,7 @@
 // Buttons that change something on the node, the question before some of them, and the result. The page only draws
 // buttons that the caller's role permits.
 
-import { NoResponseError, deletion, get, path, send, sendAndWait } from "./api.js";
+import { NoResponseError, deletion, get, missingBackup, path, send, sendAndWait } from "./api.js";
 import { changeList, commitOf } from "./changes.js";
 import { h, show } from "./dom.js";
 import { ago, time } from "./format.js";
@@ -109,12 +109,24 @@ deletion.confirm = (refusal) =>
     }),
   );
 
+missingBackup.confirm = (refusal) =>
+  new Promise((resolve) =>
+    open({
+      title: "Update without a backup?",
+      text: `${refusal.message}.`,
+      details: h("p", { class: "quiet" }, "If the update damages the data, only an older backup can bring it back."),
+      button: "Update without a backup",
+      run: () => resolve(true),
+      cancel: () => resolve(false),
+    }),
+  );
+
 const nameOf = (one) => `${one.deployment}/${one.name}`;
 
 export function restart(live, one) {
   const name = nameOf(one);
   return button(live, "operator", "Restart", name, `${name} restarts, one replica after the other`, () =>
-    send("POST", ofService(one, "restart")),
+    sendAndWait(ofService(one, "restart")), // a new image may need a backup first
   );
 }
 

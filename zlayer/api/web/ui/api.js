@@ -8,6 +8,7 @@ export class ApiError extends Error {
   constructor(status, problem) {
     super(problem.message ?? `the API returned status ${status}`);
     this.status = status;
+    this.code = (problem.type ?? "").split(":").at(-1);
     this.fix = problem.fix ?? "";
     this.details = problem.details ?? []; // one line for each mistake in a deployment file
     this.files = problem.files ?? []; // paths outside of volumes that the change would delete
@@ -30,6 +31,9 @@ export const token = {
 
 // `confirm` gets the refusal of a change that would delete files, and resolves to whether the user gives them up.
 export const deletion = { confirm: async () => false };
+
+// `confirm` gets the refusal of an update whose backup has failed, and resolves to whether the user goes on without one.
+export const missingBackup = { confirm: async () => false };
 
 let ahead_ms = 0; // the difference between the node's clock and the browser's
 
@@ -60,20 +64,27 @@ export async function send(method, path, body, headers = {}) {
 }
 
 // Sends a change whose response comes when the work is done, which may take hours.
-export async function sendAndWait(path, body) {
-  const answer = await askGuarded(path, (to) => ask(to, {}, undefined, withBody("POST", body)));
+export async function sendAndWait(path, body, headers = {}) {
+  const answer = await askGuarded(path, (to) => ask(to, {}, undefined, withBody("POST", body, headers)));
   return reading(() => answer.json());
 }
 
-// Repeats a refused change with the files that the user gives up for it.
+// Repeats a refused change with what the user gives up for it: files, or the backup before an update.
 async function askGuarded(path, request) {
   try {
     return await request(path);
   } catch (error) {
-    if (!error.files?.length || !(await deletion.confirm(error))) throw error;
-    const query = new URLSearchParams(error.files.map((file) => ["delete_files", file]));
-    return askGuarded(`${path}${path.includes("?") ? "&" : "?"}${query}`, request);
+    const answer = await findAnswer(error);
+    if (!answer) throw error;
+    return askGuarded(`${path}${path.includes("?") ? "&" : "?"}${new URLSearchParams(answer)}`, request);
   }
+}
+
+// Asks the user about a refusal. Returns the query parameters that answer it, or null.
+async function findAnswer(error) {
+  if (error.files?.length && (await deletion.confirm(error))) return error.files.map((file) => ["delete_files", file]);
+  if (error.code === "update-backup" && (await missingBackup.confirm(error))) return [["no_backup", "true"]];
+  return null;
 }
 
 function withBody(method, body, headers = {}) {

@@ -1,6 +1,6 @@
 // Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file.
 
-import { ApiError, getRevision, path, send } from "./api.js";
+import { ApiError, getRevision, path, send, sendAndWait } from "./api.js";
 import { CALLER, may, report } from "./actions.js";
 import { changeList } from "./changes.js";
 import { h } from "./dom.js";
@@ -129,7 +129,7 @@ async function deploy(redraw) {
   const unchanged = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
   // The user has seen the plan's losses above the button
   const accepts_losses = plan.losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
-  const run = () => send("POST", path("deployments"), { ...request(), accepts_losses }, unchanged);
+  const run = () => sendAndWait(path("deployments"), { ...request(), accepts_losses }, unchanged);
   const lost = `The connection was lost, so ${deployment} may or may not have been deployed. Show the changes again.`;
   await attempt(redraw, async () => {
     try {
