@@ -12,6 +12,7 @@ from zlayer.spec.differences import describe_variables, differences
 from zlayer.spec.dump import dump, write_plain
 from zlayer.spec.expand.compose import Compose, read_compose
 from zlayer.spec.expand.databases import AUTO_UPGRADE
+from zlayer.spec.expand.editable import dump_editable
 from zlayer.spec.located import Located, read_located
 from zlayer.spec.mistakes import Mistake, SpecInvalidError, SpecNotServedError
 from zlayer.spec.parse import Parsed, parse
@@ -38,6 +39,7 @@ __all__ = [
     "describe_variables",
     "differences",
     "dump",
+    "dump_editable",
     "dump_short",
     "explain",
     "find_conflicts",

@@ -1,4 +1,7 @@
-"""Writes a deployment without the values that it would have anyway, for people who edit it."""
+"""Writes a deployment without the values that it would have anyway, for `ship` to search.
+
+Values that the parser derives from other fields stay. expand/editable.py omits those, too.
+"""
 
 from typing import Any
 
@@ -15,6 +18,11 @@ _MAX_ROUNDS = 3  # a value that is written again may change the default of anoth
 
 def dump_short(deployment: Deployment) -> str:
     """Return the deployment as YAML without default values. `parse` returns an equal deployment for it."""
+    return shorten(deployment)[1]
+
+
+def shorten(deployment: Deployment) -> tuple[Any, str]:
+    """Return the file of `dump_short` as plain data, and as text."""
     plain = DEPLOYMENT.write(deployment)
     short = _without_defaults(json_schema(), plain)
     for _ in range(_MAX_ROUNDS):
@@ -25,9 +33,9 @@ def dump_short(deployment: Deployment) -> str:
         # Compares the written form: records have fields that are not in the file, such as the image's digest
         read = DEPLOYMENT.write(parsed.require())
         if read == plain:
-            return text
+            return short, text
         short = _with_lost_values(short, plain, read)
-    return write_plain(plain)
+    return plain, write_plain(plain)
 
 
 def _with_lost_values(short: Any, plain: Any, read: Any) -> Any:

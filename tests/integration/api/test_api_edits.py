@@ -30,7 +30,7 @@ def laptop(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 def edit(sender: Sender, name: str, old: str = "", new: str = "", route: str = SUBMIT, **fields: int):
     server = sender.server
-    text = server.call(server.plane.get(f"/api/v1/deployments/{name}/spec?defaults=false")).body.decode()
+    text = server.call(server.plane.get(f"/api/v1/deployments/{name}/spec?short_forms=true")).body.decode()
     assert old in text
     body = {"spec": text.replace(old, new), "edits": server.revision(name), **fields}
     return server.call(server.remote.request(*route.split(), body, token=sender.token))

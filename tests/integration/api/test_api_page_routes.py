@@ -1,5 +1,6 @@
 """What the dashboard reads before a roll-back, and about the variables of a service."""
 
+import json
 from pathlib import Path
 
 from rig.control.control_plane import serving, shop
@@ -24,3 +25,18 @@ async def test_an_undo_is_previewed_and_variables_are_shown_without_passwords(tm
         assert (plan.json["restores"], after["services.web.image.name"]) == (1, "registry.test/web:v1")
         assert b"hunter22" not in plan.body
         assert api.deployments.record("shop").revision == 2
+
+
+async def test_the_plan_of_an_edit_warns_of_a_variable_with_a_former_host(tmp_path: Path) -> None:
+    endpoint = {"name": "web", "protocol": "http", "port": 80, "expose": "public", "host": "old.example.com"}
+    env = {"SITE": "${URL:web}", "OTHER": "www.old.example.com"}
+    web = {"image": {"name": "registry.test/web:v1"}, "endpoints": [endpoint], "env": env}
+    async with serving(tmp_path) as api:
+        await api.deployed(
+            json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": {"web": web}})
+        )
+        text = (await api.get("/api/v1/deployments/shop/spec?short_forms=true")).body.decode()
+        edited = text.replace("host: old.", "host: new.")
+        plan = await api.request("POST", "/api/v1/plan", {"spec": edited, "edits": 1})
+        stale = [warning.split(",")[0] for warning in plan.json["warnings"] if "no longer serves" in warning]
+        assert stale == ["services.web.env.SITE names old.example.com"]

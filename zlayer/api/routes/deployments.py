@@ -43,7 +43,7 @@ from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
 from zlayer.model.past_logs import MAX_SEARCH_CHARS
-from zlayer.spec import dump, dump_short
+from zlayer.spec import dump, dump_editable
 
 log = logging.getLogger(__name__)
 
@@ -201,10 +201,19 @@ class DeploymentRoutes(Controller):
         return Response(progress, headers={"ETag": etag(progress.deployment.revision)})
 
     @get("/{name:str}/spec", media_type="application/yaml", responses=problems(404))
-    async def get_spec(self, name: FromPath[str], deps: Deps, defaults: FromQuery[bool] = True) -> Response[str]:
-        """Read the deployed file as YAML, including all default values. `defaults=false` leaves these out."""
+    async def get_spec(
+        self, name: FromPath[str], deps: Deps, defaults: FromQuery[bool] = True, short_forms: FromQuery[bool] = False
+    ) -> Response[str]:
+        """Read the deployed file as YAML, including all default values.
+
+        `defaults=false` omits these, and each value that other fields imply. `short_forms=true` does the same, and
+        also restores database lines such as `postgres: 17`, their `${URL:…}`, and `release`.
+        """
         record = deps.deployments.record(name)
-        text = await asyncio.to_thread(dump if defaults else dump_short, record.spec)
+        if defaults and not short_forms:
+            text = await asyncio.to_thread(dump, record.spec)
+        else:
+            text = await asyncio.to_thread(dump_editable, record.spec, has_short_forms=short_forms)
         return Response(text, media_type="application/yaml", headers={"ETag": etag(record.revision)})
 
     @get("/{name:str}/watch", media_type="application/x-ndjson", responses=problems(404))

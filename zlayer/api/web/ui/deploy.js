@@ -97,7 +97,7 @@ async function load(name, redraw) {
   [text, loadedRevision, plan, error] = [name ? "" : FIRST_APP, 0, null, null];
   if (!name) return;
   await attempt(redraw, async () => {
-    const loaded = await getRevision(path("deployments", name, "spec"), { defaults: "false" });
+    const loaded = await getRevision(path("deployments", name, "spec"), { short_forms: true });
     if (name === loadedName) [text, loadedRevision] = loaded;
   });
 }
