@@ -23,7 +23,7 @@ def test_an_unavailable_requirement_fails_immediately(shared: Instance) -> None:
         text = done.stdout + done.stderr
         assert done.returncode == 1, text
         assert f"shop.web.1 cannot start: {said}" in text.replace("no node: node-1 ", ""), text
-        assert "Try: " in text
+        assert "try: " in text.lower()
         shared.wait(lambda: len(shared.replicas("shop/web")) == 1, "the end of the one that failed")
         (after,) = shared.replicas("shop/web")
         assert (after["pid"], shared.get("/")[0]) == (before["pid"], 200)

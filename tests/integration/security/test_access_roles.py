@@ -25,6 +25,13 @@ WRITES_OF_READERS = {  # routes with a method other than GET that change nothing
 }
 
 
+def fill(part: Any) -> str:
+    """Return a part of a path, or a value for a parameter."""
+    if isinstance(part, str):
+        return part
+    return "1" if part.type is int else "x"
+
+
 def routes(router: Any) -> Iterator[tuple[str, str, Any]]:
     """Yield method, path and handler of every route, with a value for each path parameter."""
     for route in {route.path: route for app in router.register_all() for route in app.routes}.values():
@@ -32,7 +39,7 @@ def routes(router: Any) -> Iterator[tuple[str, str, Any]]:
         for handler in route.route_handlers:
             for method in handler.http_methods:
                 if method != "OPTIONS":
-                    parts = [part if isinstance(part, str) else "x" for part in route.path_components]
+                    parts = [fill(part) for part in route.path_components]
                     yield str(method), "/" + "/".join(map(str, parts)), handler
 
 

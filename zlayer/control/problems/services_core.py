@@ -293,6 +293,7 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
                 summary=f"{name} has crashed {view.allocation.failures} times in a row, and has just started again",
                 cause=cause,
                 fix=fix,
+                is_silent=True,  # the time between the starts is an outage, which has its own notification
                 command=f"zlayer why {name}",
                 deployment=service.deployment,
                 services=(name,),
