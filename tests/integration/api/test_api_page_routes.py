@@ -1,6 +1,7 @@
 """What the dashboard reads before a roll-back, and about the variables of a service."""
 
 import json
+import re
 from pathlib import Path
 
 from rig.control.control_plane import serving, shop
@@ -36,7 +37,8 @@ async def test_the_plan_of_an_edit_warns_of_a_variable_with_a_former_host(tmp_pa
             json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": {"web": web}})
         )
         text = (await api.get("/api/v1/deployments/shop/spec?short_forms=true")).body.decode()
-        edited = text.replace("host: old.", "host: new.")
+        edited = re.sub(r"(host: \W*)old", r"\1new", text)
+        assert edited != text
         plan = await api.request("POST", "/api/v1/plan", {"spec": edited, "edits": 1})
-        stale = [warning.split(",")[0] for warning in plan.json["warnings"] if "no longer serves" in warning]
-        assert stale == ["services.web.env.SITE names old.example.com"]
+        stale = [warning.split()[0] for warning in plan.json["warnings"] if "no longer serves" in warning]
+        assert stale == ["SITE"]

@@ -12,7 +12,6 @@ from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.deploy_checks import check_deploy
 from zlayer.api.routes.losses import add_to_plan, is_upgrade
-from zlayer.control.admission.edits_core import warn_of_former_hosts
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 
@@ -41,11 +40,10 @@ async def make_plan(
     upgrades = (loss.what for loss in losses if is_upgrade(loss))
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
     copied = await deps.data.seeds.describe(checked.spec, unbuilt=promotion.request.built)
-    stale = warn_of_former_hosts(checked.spec, deps.deployments.record(checked.spec.name).spec) if data.edits else ()
     plan = msgspec.structs.replace(
         plan,
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
-        warnings=checked.warnings + copied.warnings + stale,
+        warnings=checked.warnings + copied.warnings,
         waits_for=copied.waits_for,
         unsent=checked.unsent,
         secrets=checked.secrets,

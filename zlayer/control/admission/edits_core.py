@@ -1,6 +1,5 @@
 """Completes an edit of a revision's printed file with what that file lacks. Pure."""
 
-import re
 from collections.abc import Mapping
 
 import msgspec
@@ -25,25 +24,6 @@ def list_same_images(edited: Deployment, before: Deployment) -> dict[str, str]:
         for name, service in before.services.items()
         if service.image.digest and name in edited.services and edited.services[name].image.name == service.image.name
     }
-
-
-def warn_of_former_hosts(edited: Deployment, before: Deployment) -> tuple[str, ...]:
-    """Return a warning for each variable that names a host which the edit removes.
-
-    The printed file has the value of `${URL:web}` and `${HOST:web}`, so such a variable does not follow the host.
-    """
-    former = sorted(_list_hosts(before) - _list_hosts(edited))
-    return tuple(
-        f"services.{name}.env.{variable} names {host}, which this deployment no longer serves; edit that variable, too"
-        for name, service in edited.services.items()
-        for variable, value in service.env.items()
-        for host in former
-        if re.search(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", value, re.IGNORECASE)
-    )
-
-
-def _list_hosts(deployment: Deployment) -> set[str]:
-    return {host for service in deployment.services.values() for one in service.endpoints for host in one.hosts}
 
 
 def find_note(revisions: Mapping[int, RevisionRecord], number: int) -> str:
