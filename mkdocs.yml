@@ -26,7 +26,6 @@ extra:
     benchmarks.md: ../benchmarks/README.md
     certificates.md: https.md
     convert.md: from-compose.md
-    dashboard.md: monitor.md#dashboard
     dataplane.md: proxy.md
     differential.md: ../tests/DIFFERENTIAL.md
     faults.md: ../tests/FAULTS.md

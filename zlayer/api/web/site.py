@@ -104,9 +104,10 @@ class Site:
         return made
 
 
+# The folders are served as one, so a script imports each other one as "./NAME". `setup` has the forms.
 DASHBOARD = Site(
     "/ui",
-    ("ui", "xterm"),
+    ("ui", "setup", "xterm"),
     _OWN_ONLY + "style-src 'self'; img-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'",
 )
 # Swagger UI sets styles by attributes, and has its icons as data.

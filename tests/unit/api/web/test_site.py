@@ -1,6 +1,7 @@
 """The files for browsers are complete, send no requests to other hosts, and never interpret users' texts as markup."""
 
 import fnmatch
+import json
 import re
 import tomllib
 from pathlib import Path
@@ -8,10 +9,12 @@ from pathlib import Path
 import pytest
 
 from zlayer.api.web import DASHBOARD, REFERENCE, Site
+from zlayer.model.storage.data import CREDENTIALS
 
 ROOT = Path(__file__).parents[4]
 WEB = ROOT / "zlayer" / "api" / "web"
-OWN = sorted(path for folder in ("ui", "reference") for path in (WEB / folder).iterdir())
+OWN = sorted(path for folder in ("ui", "setup", "reference") for path in (WEB / folder).iterdir())
+SCRIPTS = [path for folder in ("ui", "setup") for path in (WEB / folder).glob("*.js")]
 CREATES_MARKUP = re.compile(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|Function\(|srcdoc")
 OTHER_HOST = re.compile(r"(?:https?:)?//[\w.-]+\.\w+")
 
@@ -41,9 +44,15 @@ def test_pages_are_isolated_from_other_origins(site: Site) -> None:
 
 
 def test_every_imported_module_exists() -> None:
-    for path in WEB.joinpath("ui").glob("*.js"):
+    assert len({path.name for path in SCRIPTS}) == len(SCRIPTS)  # the folders are served as one
+    for path in SCRIPTS:
         for name in re.findall(r'from "\./([^"]+)"', path.read_text()):
-            assert (path.parent / name).exists(), f"{path.name} imports {name}"
+            assert DASHBOARD.find(f"x/{name}") is not None, f"{path.name} imports {name}"
+
+
+def test_the_settings_ask_for_the_credentials_that_the_command_asks_for() -> None:
+    table = (WEB / "setup/settings.js").read_text().partition("const CREDENTIALS = ")[2].partition(";")[0]
+    assert json.loads(table) == {scheme: list(map(list, fields)) for scheme, fields in CREDENTIALS.items() if fields}
 
 
 @pytest.mark.parametrize("path", OWN, ids=lambda path: path.name)

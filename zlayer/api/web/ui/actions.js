@@ -15,6 +15,9 @@ export const CALLER = { key: "caller", every_s: 60, read: () => get(path("auth",
 export const may = (live, role) =>
   (live.value("caller")?.roles ?? []).some((one) => ROLES.indexOf(one) >= ROLES.indexOf(role));
 
+// Whether the caller may use only some deployments, and nothing of the cluster itself.
+export const isLimited = (live) => live.value("caller")?.deployments.length > 0;
+
 const LOST = "The connection was lost, so this may or may not have been done. Check the page before you repeat it.";
 
 const running = new Set(); // labels of the actions whose response has not arrived
@@ -93,33 +96,28 @@ function open(asked) {
 
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
+// Asks a question, and resolves to whether the user has agreed.
+export const confirmed = (asked) => new Promise((resolve) => open({ ...asked, run: () => resolve(true), cancel: () => resolve(false) }));
+
 deletion.confirm = (refusal) =>
-  new Promise((resolve) =>
-    open({
-      title: "Delete these files?",
-      text: sentence(refusal.message),
-      details: [
-        h("ul", null, refusal.files.map((file) => h("li", { key: file }, h("code", null, file)))),
-        refusal.alternatives.map((way) => h("p", { class: "quiet" }, sentence(way))),
-      ],
-      field: { label: "Type delete to confirm", type: "text", pattern: "delete" },
-      button: "Delete files and continue",
-      run: () => resolve(true),
-      cancel: () => resolve(false),
-    }),
-  );
+  confirmed({
+    title: "Delete these files?",
+    text: sentence(refusal.message),
+    details: [
+      h("ul", null, refusal.files.map((file) => h("li", { key: file }, h("code", null, file)))),
+      refusal.alternatives.map((way) => h("p", { class: "quiet" }, sentence(way))),
+    ],
+    field: { label: "Type delete to confirm", type: "text", pattern: "delete" },
+    button: "Delete files and continue",
+  });
 
 missingBackup.confirm = (refusal) =>
-  new Promise((resolve) =>
-    open({
-      title: "Update without a backup?",
-      text: `${refusal.message}.`,
-      details: h("p", { class: "quiet" }, "If the update damages the data, only an older backup can bring it back."),
-      button: "Update without a backup",
-      run: () => resolve(true),
-      cancel: () => resolve(false),
-    }),
-  );
+  confirmed({
+    title: "Update without a backup?",
+    text: `${refusal.message}.`,
+    details: h("p", { class: "quiet" }, "If the update damages the data, only an older backup can bring it back."),
+    button: "Update without a backup",
+  });
 
 const nameOf = (one) => `${one.deployment}/${one.name}`;
 

@@ -3,6 +3,9 @@
 const TOKEN_KEY = "zlayer.token";
 const TIMEOUT_MS = 20_000;
 
+// The window gets this event when the user signs out. Views then forget what the user has typed.
+export const SIGNED_OUT = "zlayer-signed-out";
+
 // An error response; `problem` is its body.
 export class ApiError extends Error {
   constructor(status, problem) {
@@ -64,8 +67,8 @@ export async function send(method, path, body, headers = {}) {
 }
 
 // Sends a change whose response comes when the work is done, which may take hours.
-export async function sendAndWait(path, body, headers = {}) {
-  const answer = await askGuarded(path, (to) => ask(to, {}, undefined, withBody("POST", body, headers)));
+export async function sendAndWait(path, body, headers = {}, method = "POST") {
+  const answer = await askGuarded(path, (to) => ask(to, {}, undefined, withBody(method, body, headers)));
   return reading(() => answer.json());
 }
 

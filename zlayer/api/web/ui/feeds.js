@@ -19,6 +19,8 @@ export const JOBS = plain("jobs", 5, "jobs");
 export const CRONS = plain("crons", 15, "cron");
 export const VOLUMES = plain("volumes", 3, "volumes");
 export const DATA_BACKUPS = plain("data backups", 10, "data-backups");
+export const BACKUP_TARGETS = plain("backup targets", 10, "backup-targets");
+export const NOTICE_TARGETS = plain("notice targets", 10, "notices", "targets");
 // The present traffic of each service, as [{at, current}] for the last minutes in which the page was open.
 export const TRAFFIC = {
   key: "traffic",

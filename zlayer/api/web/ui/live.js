@@ -67,6 +67,15 @@ export class Live {
     }
   }
 
+  // Reads all feeds without their pause, because the user has changed something.
+  readNow() {
+    for (const entry of this.#entries.values()) {
+      entry.nextAt = 0;
+      entry.isOutdated = entry.isBusy; // that response may be from before the change
+      this.#plan(entry);
+    }
+  }
+
   reset() {
     for (const entry of this.#entries.values()) clearTimeout(entry.timer);
     this.#entries.clear();
@@ -103,7 +112,8 @@ export class Live {
     } finally {
       entry.isBusy = false;
       entry.wasRead = true;
-      entry.nextAt = Date.now() + pause_s * 1000;
+      entry.nextAt = entry.isOutdated ? 0 : Date.now() + pause_s * 1000;
+      entry.isOutdated = false;
       this.#plan(entry);
       this.#changed();
     }

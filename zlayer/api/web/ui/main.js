@@ -2,7 +2,7 @@
 
 import { CALLER, forgetError, ignoreRepeats, overlays } from "./actions.js";
 import * as activity from "./activity.js";
-import { send, token } from "./api.js";
+import { SIGNED_OUT, send, token } from "./api.js";
 import * as deploy from "./deploy.js";
 import * as deployment from "./deployment.js";
 import { h, show } from "./dom.js";
@@ -17,17 +17,19 @@ import * as overview from "./overview.js";
 import * as palette from "./palette.js";
 import { state } from "./parts.js";
 import * as service from "./service.js";
+import * as settings from "./settings.js";
 import * as shell from "./shell.js";
 import * as signin from "./signin.js";
 import * as timeline from "./timeline.js";
 import * as why from "./why.js";
 
-const VIEWS = { "": overview, activity, deploy, deployment, job: jobs, logs, node, nodes, service, shell, timeline, why };
+const VIEWS = { "": overview, activity, deploy, deployment, job: jobs, logs, node, nodes, service, settings, shell, timeline, why };
 const MOVED = { timeline: "activity", jobs: "activity", certificates: "nodes" }; // addresses without further segments
 const PLACES = [
   ["", "Services", ["deployment", "service", "shell", "logs", "why"]],
   ["activity", "Activity", ["timeline", "job"]],
   ["nodes", "Nodes", ["node"]],
+  ["settings", "Settings", []],
   ["deploy", "Deploy", []],
 ];
 const THEMES = { "": "Automatic", light: "Light", dark: "Dark" };
@@ -151,6 +153,7 @@ function onSignedIn() {
 async function signOut() {
   await send("POST", "/auth/sign-out").catch(() => {}); // an older server has no such route; the token expires
   token.forget();
+  window.dispatchEvent(new Event(SIGNED_OUT));
   onSignedIn();
 }
 

@@ -1,12 +1,13 @@
 // The command palette (Ctrl+K, ⌘K): finds objects and the actions that the caller's role permits, and diagnoses URLs.
 
-import { may, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
+import { isLimited, may, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { h, show } from "./dom.js";
 import { DEPLOYMENTS, NODES } from "./feeds.js";
 import { href } from "./parts.js";
 
 const MAX_SHOWN = 12;
 const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", deploy: "Deploy", logs: "Logs", why: "Diagnosis" };
+const SETTINGS = { settings: "Backups and the recovery key", "settings/notifications": "Notifications" };
 
 let isOpen = false;
 let query = "";
@@ -118,6 +119,7 @@ function entries(live) {
     ...deployments.map(({ deployment }) => view(deployment.name, "Deployment", `deployment/${deployment.name}`)),
     ...(live.value("nodes") ?? []).map((one) => view(one.name, "Node", `node/${one.name}`)),
     ...Object.entries(PAGES).map(([at, text]) => view(text, "Page", at)),
+    ...Object.entries(isLimited(live) ? {} : SETTINGS).map(([at, text]) => view(text, "Settings", at)),
     ...services.flatMap((one) => [
       view(`Logs of ${id(one)}`, "Page", `logs/${id(one)}`),
       view(`Diagnosis of ${id(one)}`, "Page", `why/${id(one)}`),

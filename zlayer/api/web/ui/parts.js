@@ -26,7 +26,16 @@ export const empty = (...children) => h("p", { class: "empty" }, children);
 export const loading = () => h("p", { class: "empty", role: "status" }, "Loading…");
 
 export const errorNotice = (error) =>
-  h("div", { class: "notice" }, h("p", null, error.message), error.fix && h("p", null, advice(error.fix)));
+  h(
+    "div",
+    { class: "notice" },
+    h("p", null, prose(error.message)),
+    error.details?.map((line) => h("p", null, prose(line))),
+    error.fix && h("p", null, advice(error.fix)),
+  );
+
+// A message of the server, in which backticks enclose code.
+export const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", null, part) : part));
 
 // `columns`: [{name, cell, kind}]. Kind `number` is aligned to the right, `short` stays on one line, `more` is hidden
 // on small screens. On a phone, the name of the column precedes numbers.
@@ -110,7 +119,7 @@ export function command(text) {
 // The fix for a problem: a sentence, a command, or a sentence and a command after a colon.
 export function advice(text) {
   const [, before, typed] = /^(?:(.*:) )?(zlayer [^`;:]+)$/s.exec(text) ?? [];
-  return typed ? [before, " ", command(typed)] : text;
+  return typed ? [prose(before ?? ""), " ", command(typed)] : prose(text);
 }
 
 const labelled = (text) => (node) => (node.textContent ||= text);

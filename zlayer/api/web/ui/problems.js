@@ -1,15 +1,18 @@
 // Shows the server's list of problems (GET /api/v1/problems), each with links to its cause.
 
-import { restart } from "./actions.js";
+import { isLimited, may, restart } from "./actions.js";
 import { h } from "./dom.js";
 import { why } from "./feeds.js";
 import { minute } from "./format.js";
-import { command, link, logsAt, state } from "./parts.js";
+import { advice, link, logsAt, state } from "./parts.js";
 import { problemLevel } from "./states.js";
 
 const MAX_SHOWN = 8; // further problems are folded, because the first ones often cause the others
 const BEFORE_S = 300; // the logs begin this long before the problem, because its cause comes first
 const OF_REPLICAS = ["service", "replicas", "requests", "restarts"]; // kinds for which a restart may help
+const BACKUPS = ["settings", "Set up backups"];
+// By kind: the page on which an admin solves the problem, and the text of the link
+const SOLUTIONS = { "no-target": BACKUPS, "no-backup": BACKUPS, messages: ["settings/notifications", "Set up notifications"] };
 
 // The service or deployment whose logs concern the problem; empty: none.
 export const logsOf = ({ subject, services, deployment }) => (services.includes(subject) ? subject : deployment);
@@ -46,6 +49,7 @@ function row(live, problem, isFolded) {
   const service = OF_REPLICAS.includes(kind) && (live.value("deployments") ?? [])
     .flatMap((one) => one.services)
     .find((one) => `${one.deployment}/${one.name}` === subject);
+  const solution = may(live, "admin") && !isLimited(live) && SOLUTIONS[kind];
   const hasLastLine = target && !isChange && !isFolded && (isExplained || run);
   return h(
     "li",
@@ -59,13 +63,13 @@ function row(live, problem, isFolded) {
       cause && h("div", null, cause),
       hasLastLine && lastLine(live, target),
       effects.length > 0 && h("div", null, lead + effects.map((one) => one.summary).join("; ")),
-      problem.command && !isExplained && !run && h("div", null, command(problem.command)),
+      problem.command && !isExplained && !run && !solution && h("div", null, advice(problem.command)),
     ),
     h(
       "span",
       { class: "buttons" },
       target && isExplained && link(`why/${target}`, "Diagnosis"),
-      target && link(logs, "Logs"),
+      solution ? link(...solution) : target && link(logs, "Logs"),
       service && restart(live, service),
     ),
   );
