@@ -38,6 +38,7 @@ class ImageDetails(msgspec.Struct, frozen=True, kw_only=True):
     workdir: str
     labels: dict[str, str]
     ports: list[str] = []  # that the image exposes, such as `80/tcp`
+    volumes: list[str] = []  # folders that the image declares for data
 
 
 class PruneRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

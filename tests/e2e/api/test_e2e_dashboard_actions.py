@@ -7,6 +7,7 @@ import pytest
 import yaml
 from e2e.api.test_e2e_dashboard import linked, open_page
 from rig.api.browser import Browser, browsing
+from rig.api.forms import press
 from rig.instance import Instance
 from rig.specs import deployment, service, web
 
@@ -60,6 +61,7 @@ async def test_an_empty_node_offers_to_deploy_the_first_app(shared: Instance, tm
         async with browsing(tmp_path) as browser:
             await browser.resize(1440, 900)
             await open_page(browser, link, "#/")
+            await press(browser, "zlayer.yaml")
             await browser.until("document.querySelector('#spec')?.value.includes('deployment: hello')")
             await picture(browser, "empty")
             await browser.run("document.querySelector('#spec').select()")

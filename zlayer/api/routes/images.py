@@ -83,6 +83,7 @@ class ImageRoutes(Controller):
             in_use=record.digest in own_node.image_use().digests,
             layers=list(diff_ids),
             ports=list(config.exposed_ports),
+            volumes=list(config.volumes),
             entrypoint=list(config.entrypoint),
             cmd=list(config.cmd),
             env=config.env,

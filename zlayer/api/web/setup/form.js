@@ -94,3 +94,6 @@ export class Form {
     this.redraw();
   }
 }
+
+// Returns the host of what a user has typed as a domain, which may be a pasted URL. The server checks the rest.
+export const readDomain = (text) => text.trim().replace(/^https?:\/\//i, "").replace(/\/$/, "").toLowerCase();

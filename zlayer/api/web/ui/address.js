@@ -9,7 +9,7 @@ const PRIVATE_4 = /^(10|127|169\.254|192\.168|172\.(1[6-9]|2\d|3[01])|100\.(6[4-
 const PRIVATE_6 = /^\[(::1\]|f[cd]|fe[89ab])/i;
 
 // The host at which the user reaches the API; `zlayer ui` relays it to a loopback address, and adds the host to its link.
-const reachedHost = () =>
+export const reachedHost = () =>
   LOOPBACK.test(location.hostname) ? new URLSearchParams(location.search).get("host") : location.hostname;
 
 // Returns a URL or host:port with the reached host in place of a private IP address.

@@ -48,6 +48,9 @@ export async function get(path, query = {}) {
   return reading(() => answer.json());
 }
 
+// Returns null for status 404.
+export const getIfExists = (path) => get(path).catch((error) => (error.status === 404 ? null : Promise.reject(error)));
+
 export async function getText(path, query = {}) {
   const answer = await ask(path, query, AbortSignal.timeout(TIMEOUT_MS));
   return reading(() => answer.text());

@@ -4,7 +4,7 @@ import { ApiError, getRevision, path, send, sendAndWait } from "./api.js";
 import { CALLER, may, report } from "./actions.js";
 import { changeList } from "./changes.js";
 import { h } from "./dom.js";
-import { errorNotice, heading, loading, section } from "./parts.js";
+import { errorNotice, heading, loading, prose, section } from "./parts.js";
 
 const FILE = "file"; // how the API names the text in messages about mistakes
 const FIRST_APP = `version: v1
@@ -42,8 +42,7 @@ export function view(live, [name = ""], redraw) {
   return [head, editor(redraw)];
 }
 
-// The form. The overview of an empty node shows it, too.
-export function editor(redraw) {
+function editor(redraw) {
   const edited = (event) => {
     text = event.currentTarget.value;
     if (plan || error) [plan, error] = [null, null];
@@ -76,7 +75,7 @@ export function editor(redraw) {
       ondrop: dropped,
     }),
     error && mistakes(error),
-    plan && changes(plan),
+    plan && planSection(plan),
     h(
       "div",
       { class: "controls" },
@@ -124,25 +123,24 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
 const check = (redraw) =>
   attempt(redraw, async () => (plan = await send("POST", path("plan"), request())));
 
-async function deploy(redraw) {
-  const { deployment, revision } = plan;
+function deploy(redraw) {
+  const lost = `The connection was lost, so ${plan.deployment} may or may not have been deployed. Show the changes again.`;
+  return attempt(redraw, () => deployPlanned(plan, request()).finally(() => (plan = null)), lost);
+}
+
+// Deploys the request whose plan the user has seen, unless the deployment has changed since, and opens its page.
+export async function deployPlanned({ deployment, revision, losses }, planned) {
   const unchanged = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
   // The user has seen the plan's losses above the button
-  const accepts_losses = plan.losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
-  const run = () => sendAndWait(path("deployments"), { ...request(), accepts_losses }, unchanged);
-  const lost = `The connection was lost, so ${deployment} may or may not have been deployed. Show the changes again.`;
-  await attempt(redraw, async () => {
-    try {
-      await run();
-    } catch (problem) {
-      plan = null;
-      if (problem.status === 412) problem.message = `${deployment} was changed in the meantime: show the changes again.`;
-      throw problem;
-    }
-    plan = null;
-    location.hash = `#/deployment/${encodeURIComponent(deployment)}`;
-    report(`${deployment} is being deployed`, "good");
-  }, lost);
+  const accepts_losses = losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
+  try {
+    await sendAndWait(path("deployments"), { ...planned, accepts_losses }, unchanged);
+  } catch (problem) {
+    if (problem.status === 412) problem.message = `${deployment} was changed in the meantime: show the changes again.`;
+    throw problem;
+  }
+  location.hash = `#/deployment/${encodeURIComponent(deployment)}`;
+  report(`${deployment} is being deployed`, "good");
 }
 
 // Each mistake with a button that selects its line.
@@ -157,7 +155,7 @@ function mistakes(problem) {
         "li",
         { key: whole, class: "wrong" },
         Number(line) > 0 && h("button", { type: "button", onclick: () => select(Number(line)) }, `Line ${line}`),
-        h("span", { class: "text" }, what),
+        h("span", { class: "text" }, prose(what)),
       ),
     ),
   );
@@ -171,13 +169,13 @@ function select(line) {
   field.setSelectionRange(start, start + (lines[line - 1] ?? "").length);
 }
 
-function changes(found) {
+export function planSection(found) {
   if (!found.is_changed) return h("p", { class: "notice", key: "plan" }, "Nothing would change.");
   const about = found.revision ? `revision ${found.revision} → ${found.next_revision}` : "new";
   return section(
     `Changes of ${found.deployment}: ${about}`,
-    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, one.what, one.fix && `; ${one.fix}`)),
-    found.warnings.map((one) => h("p", { class: "notice", key: one }, one)),
+    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, prose(one.fix ? `${one.what}; ${one.fix}` : one.what))),
+    found.warnings.map((one) => h("p", { class: "notice", key: one }, prose(one))),
     changeList(found.fields),
   );
 }

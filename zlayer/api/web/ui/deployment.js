@@ -8,12 +8,13 @@ import { DEPLOYMENTS, PROBLEMS, deployment, events, revisions } from "./feeds.js
 import { ago } from "./format.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
 import { problemList } from "./problems.js";
+import { repoOf, repositorySection } from "./run.js";
 import { deploymentState, serviceState } from "./states.js";
 import { eventList } from "./timeline.js";
 import { variableSection } from "./variables.js";
 
 export const title = ([name]) => name;
-export const feeds = ([name]) => [deployment(name), revisions(name), events(name), PROBLEMS];
+export const feeds = ([name]) => [deployment(name), revisions(name), events(name), repoOf(name), PROBLEMS];
 
 export function view(live, [name], redraw) {
   const head = heading(name);
@@ -44,6 +45,7 @@ export function view(live, [name], redraw) {
     warnings.map((text) => h("p", { class: "notice", key: text }, text)),
     problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),
     section("Services", services(found.services, list)),
+    repositorySection(live, live.value(repoOf(name).key), redraw),
     !found.deployment.base && environments(live, found),
     variableSection(live, found, redraw),
     section("Revisions", history(live, name)),

@@ -11,11 +11,13 @@ import * as jobs from "./jobs.js";
 import { Live } from "./live.js";
 import { login, report } from "./login.js";
 import * as logs from "./logs.js";
+import * as newApp from "./new_app.js";
 import * as node from "./node.js";
 import * as nodes from "./nodes.js";
 import * as overview from "./overview.js";
 import * as palette from "./palette.js";
 import { state } from "./parts.js";
+import * as run from "./run.js";
 import * as service from "./service.js";
 import * as settings from "./settings.js";
 import * as shell from "./shell.js";
@@ -23,14 +25,14 @@ import * as signin from "./signin.js";
 import * as timeline from "./timeline.js";
 import * as why from "./why.js";
 
-const VIEWS = { "": overview, activity, deploy, deployment, job: jobs, logs, node, nodes, service, settings, shell, timeline, why };
+const VIEWS = { "": overview, activity, deploy, deployment, job: jobs, logs, new: newApp, node, nodes, run, service, settings, shell, timeline, why };
 const MOVED = { timeline: "activity", jobs: "activity", certificates: "nodes" }; // addresses without further segments
 const PLACES = [
-  ["", "Services", ["deployment", "service", "shell", "logs", "why"]],
+  ["", "Services", ["deployment", "service", "shell", "logs", "why", "deploy", "run"]],
   ["activity", "Activity", ["timeline", "job"]],
   ["nodes", "Nodes", ["node"]],
   ["settings", "Settings", []],
-  ["deploy", "Deploy", []],
+  ["new", "New app", []],
 ];
 const THEMES = { "": "Automatic", light: "Light", dark: "Dark" };
 const THEME = "zlayer.theme";

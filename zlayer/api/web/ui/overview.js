@@ -2,12 +2,12 @@
 
 import { may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { charts, lines } from "./charts.js";
-import { editor } from "./deploy.js";
 import { h } from "./dom.js";
 import { appOf, isPreview, origin, previewCard } from "./environments.js";
 import { CRONS, DEPLOYMENTS, JOBS, NODE, NODES, PROBLEMS, TRAFFIC } from "./feeds.js";
 import { machineFigures, marks, readHistory, trafficFigures } from "./figures.js";
 import { ago, count, latency, rate, time, until } from "./format.js";
+import { chooser } from "./new_app.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
 import { problemList } from "./problems.js";
 import { deploymentState, serviceState, worstLevel } from "./states.js";
@@ -34,7 +34,7 @@ export function view(live, _, redraw) {
     deployments.length > 0 && !live.error("traffic") && allCharts(live, deployments, redraw),
     deployments.length
       ? section("Services", services(live, deployments, known, redraw))
-      : section("Deploy your first app", may(live, "deployer") ? editor(redraw) : empty("Nothing is deployed yet.")),
+      : section("Deploy your first app", may(live, "deployer") ? chooser(live, "", redraw) : empty("Nothing is deployed yet.")),
   ];
 }
 

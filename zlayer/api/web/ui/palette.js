@@ -6,7 +6,7 @@ import { DEPLOYMENTS, NODES } from "./feeds.js";
 import { href } from "./parts.js";
 
 const MAX_SHOWN = 12;
-const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", deploy: "Deploy", logs: "Logs", why: "Diagnosis" };
+const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", new: "New app", deploy: "Deploy a zlayer.yaml", logs: "Logs", why: "Diagnosis" };
 const SETTINGS = { settings: "Backups and the recovery key", "settings/notifications": "Notifications" };
 
 let isOpen = false;

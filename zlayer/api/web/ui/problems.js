@@ -50,6 +50,7 @@ function row(live, problem, isFolded) {
     .flatMap((one) => one.services)
     .find((one) => `${one.deployment}/${one.name}` === subject);
   const solution = may(live, "admin") && !isLimited(live) && SOLUTIONS[kind];
+  const isPush = kind.startsWith("push");
   const hasLastLine = target && !isChange && !isFolded && (isExplained || run);
   return h(
     "li",
@@ -69,7 +70,7 @@ function row(live, problem, isFolded) {
       "span",
       { class: "buttons" },
       target && isExplained && link(`why/${target}`, "Diagnosis"),
-      solution ? link(...solution) : target && link(logs, "Logs"),
+      solution ? link(...solution) : isPush ? link(`run/${subject}`, "Output") : target && link(logs, "Logs"),
       service && restart(live, service),
     ),
   );
@@ -79,6 +80,7 @@ function row(live, problem, isFolded) {
 function placeOf({ kind, subject, services, deployment }) {
   if (kind === "certificate") return "certificates";
   if (["node", "disk", "check"].includes(kind)) return `node/${subject.split("/")[0]}`;
+  if (kind.startsWith("push")) return `deployment/${deployment}`;
   if (kind === "job") return `job/${subject.replace("/", ".")}`;
   if (services.length === 1) return `service/${services[0]}`;
   return deployment && `deployment/${deployment}`;

@@ -12,6 +12,7 @@ from zlayer.cli.app.plan import show_plan
 from zlayer.cli.confirm import confirm
 from zlayer.cli.repo.job.errors import NeedsPersonError
 from zlayer.cli.repo.job.leader import Leader
+from zlayer.cli.repo.job.pasted_core import check_needs_no_files
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.node_builder import PATH as BUILDS
 from zlayer.cli.ship.orders import shared_builds
@@ -38,6 +39,8 @@ class Review:
     def review(self, source: Source, plan: PlanView) -> int | None:
         """See `ShipHooks.review`. Raises NeedsPersonError, ApiError, and the errors of `confirm`."""
         order = self._order
+        if order.access is None:
+            check_needs_no_files(source.parse())
         self._leader.send(Planned(deployment=plan.deployment, has_own_file=self._is_committed(source.path)))
         self.name = plan.deployment
         if order.is_push:
