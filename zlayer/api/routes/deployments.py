@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import AsyncGenerator
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from litestar import Controller, Request, Response, delete, get, post
@@ -202,18 +202,25 @@ class DeploymentRoutes(Controller):
 
     @get("/{name:str}/spec", media_type="application/yaml", responses=problems(404))
     async def get_spec(
-        self, name: FromPath[str], deps: Deps, defaults: FromQuery[bool] = True, short_forms: FromQuery[bool] = False
+        self,
+        name: FromPath[str],
+        deps: Deps,
+        defaults: FromQuery[bool] = True,
+        short_forms: FromQuery[bool] = False,
+        as_json: FromQuery[bool] = False,
     ) -> Response[str]:
         """Read the deployed file as YAML, including all default values.
 
         `defaults=false` omits these, and each value that other fields imply. `short_forms=true` does the same, and
-        also restores database lines such as `postgres: 17`, their `${URL:…}`, and `release`.
+        also restores database lines such as `postgres: 17`, their `${URL:…}`, and `release`. `as_json=true` writes
+        the same YAML in the syntax of JSON, for callers without a parser of YAML.
         """
         record = deps.deployments.record(name)
+        form: Literal["yaml", "json"] = "json" if as_json else "yaml"
         if defaults and not short_forms:
-            text = await asyncio.to_thread(dump, record.spec)
+            text = await asyncio.to_thread(dump, record.spec, form)
         else:
-            text = await asyncio.to_thread(dump_editable, record.spec, has_short_forms=short_forms)
+            text = await asyncio.to_thread(dump_editable, record.spec, form, has_short_forms=short_forms)
         return Response(text, media_type="application/yaml", headers={"ETag": etag(record.revision)})
 
     @get("/{name:str}/watch", media_type="application/x-ndjson", responses=problems(404))

@@ -5,15 +5,17 @@ longer follow the field that it comes from. The rules stay in the parser. This m
 form, and keeps those with which the parser returns the same deployment.
 """
 
+import json
 import re
 from collections.abc import Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from zlayer.config import SpecLimits
 from zlayer.model.deployment import Deployment
 from zlayer.spec.dump import write_plain
 from zlayer.spec.expand.databases import ENGINES, Address
 from zlayer.spec.fields_service import DEPLOYMENT
+from zlayer.spec.flow import escape
 from zlayer.spec.parse import parse
 from zlayer.spec.short_form import shorten
 
@@ -73,9 +75,14 @@ def make_editable(deployment: Deployment, *, has_short_forms: bool = False) -> d
     return file.data
 
 
-def dump_editable(deployment: Deployment, *, has_short_forms: bool = False) -> str:
-    """Return the result of `make_editable` as YAML."""
-    return write_plain(make_editable(deployment, has_short_forms=has_short_forms), is_short=True)
+def dump_editable(
+    deployment: Deployment, form: Literal["yaml", "json"] = "yaml", *, has_short_forms: bool = False
+) -> str:
+    """Return the result of `make_editable` as text."""
+    file = make_editable(deployment, has_short_forms=has_short_forms)
+    if form == "json":
+        return escape(json.dumps(file, ensure_ascii=False, indent=2)) + "\n"
+    return write_plain(file, is_short=True)
 
 
 class _File:

@@ -1,8 +1,10 @@
 // One deployment: its services, environments, revisions and events.
 
 import { may, remove, rollBack } from "./actions.js";
+import { changeLinks } from "./change.js";
 import { changeList, changeSummary, commitOf } from "./changes.js";
 import { h } from "./dom.js";
+import { domainSection } from "./domains.js";
 import { appOf, environmentTable, isPreview, origin } from "./environments.js";
 import { DEPLOYMENTS, PROBLEMS, deployment, events, revisions } from "./feeds.js";
 import { ago } from "./format.js";
@@ -25,6 +27,7 @@ export function view(live, [name], redraw) {
   const list = live.value(PROBLEMS.key);
   const { message, rolled_back_because, warnings } = found.deployment;
   const why = link(`why/${name}`, "Diagnosis");
+  const repo = live.value(repoOf(name).key);
   const commit = commitOf(live.value(`revisions ${name}`) ?? [], found.deployment.revision);
   return [
     heading(
@@ -44,8 +47,9 @@ export function view(live, [name], redraw) {
     (rolled_back_because || message) && h("p", { class: "notice", key: "message" }, rolled_back_because || message),
     warnings.map((text) => h("p", { class: "notice", key: text }, text)),
     problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),
-    section("Services", services(found.services, list)),
-    repositorySection(live, live.value(repoOf(name).key), redraw),
+    section("Services", services(found.services, list), !isPreview(found) && changeLinks(live, name, repo)),
+    domainSection(live, found.services),
+    repositorySection(live, repo, redraw),
     !found.deployment.base && environments(live, found),
     variableSection(live, found, redraw),
     section("Revisions", history(live, name)),

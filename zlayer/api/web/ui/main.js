@@ -3,6 +3,7 @@
 import { CALLER, forgetError, ignoreRepeats, overlays } from "./actions.js";
 import * as activity from "./activity.js";
 import { SIGNED_OUT, send, token } from "./api.js";
+import * as change from "./change.js";
 import * as deploy from "./deploy.js";
 import * as deployment from "./deployment.js";
 import { h, show } from "./dom.js";
@@ -25,10 +26,10 @@ import * as signin from "./signin.js";
 import * as timeline from "./timeline.js";
 import * as why from "./why.js";
 
-const VIEWS = { "": overview, activity, deploy, deployment, job: jobs, logs, new: newApp, node, nodes, run, service, settings, shell, timeline, why };
+const VIEWS = { "": overview, activity, change, deploy, deployment, job: jobs, logs, new: newApp, node, nodes, run, service, settings, shell, timeline, why };
 const MOVED = { timeline: "activity", jobs: "activity", certificates: "nodes" }; // addresses without further segments
 const PLACES = [
-  ["", "Services", ["deployment", "service", "shell", "logs", "why", "deploy", "run"]],
+  ["", "Services", ["deployment", "service", "shell", "logs", "why", "deploy", "change", "run"]],
   ["activity", "Activity", ["timeline", "job"]],
   ["nodes", "Nodes", ["node"]],
   ["settings", "Settings", []],
@@ -108,10 +109,10 @@ function navigationLink([name, text, below]) {
 function theme() {
   const chosen = document.documentElement.dataset.theme ?? "";
   const options = Object.entries(THEMES).map(([value, text]) => h("option", { key: value, value }, text));
-  const change = (event) => applyTheme(event.currentTarget.value);
+  const onchange = (event) => applyTheme(event.currentTarget.value);
   return [
     h("label", { for: "theme", class: "unseen" }, "Colours"),
-    h("select", { id: "theme", class: "more", value: chosen, onchange: change }, options),
+    h("select", { id: "theme", class: "more", value: chosen, onchange }, options),
   ];
 }
 

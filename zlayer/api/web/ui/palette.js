@@ -7,6 +7,7 @@ import { href } from "./parts.js";
 
 const MAX_SHOWN = 12;
 const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", new: "New app", deploy: "Deploy a zlayer.yaml", logs: "Logs", why: "Diagnosis" };
+const CHANGES = { domain: "Add a domain to", memory: "Change memory of", database: "Add a database to" };
 const SETTINGS = { settings: "Backups and the recovery key", "settings/notifications": "Notifications" };
 
 let isOpen = false;
@@ -125,6 +126,9 @@ function entries(live) {
       view(`Diagnosis of ${id(one)}`, "Page", `why/${id(one)}`),
       ...(canWrite && one.replicas ? [view(`Shell in ${id(one)}`, "Action", `shell/${id(one)}`)] : []),
     ]),
+    ...(may(live, "deployer") ? deployments : []).flatMap(({ deployment: { name } }) =>
+      Object.entries(CHANGES).map(([kind, text]) => view(`${text} ${name}`, "Form", `change/${name}/${kind}`)),
+    ),
     ...services.flatMap((one) => actionsOf(live, one)).filter(Boolean).map(action),
     ...deployments
       .flatMap(({ deployment }) => [deployment.revision > 1 && rollBack(live, deployment.name), remove(live, deployment)])
