@@ -327,6 +327,23 @@ def test_a_replica_that_is_ready_between_its_crashes(failures: int, running_s: i
     assert severities(find(WEB, records=records(view))).get("restarts/shop/web") == severity
 
 
+@pytest.mark.parametrize(
+    ("code", "killed_ago_s", "ago_s", "severity"),
+    [(1, 700, 600, "warning"), (137, None, 600, "warning"), (1, None, 600, None), (137, 3800, 3700, None)],
+)
+def test_quick_crashes_stay_a_warning_unless_they_were_failed_starts(
+    code: int, killed_ago_s: int | None, ago_s: int, severity: str | None
+) -> None:
+    allocation = Allocation(id=AllocationId("a"), deployment="shop", service="web", replica=1, revision=1, workload="w")
+    ended = ExitRecord(code=code, reason=f"exit code {code}", at=NOW - ago_s)
+    status = AllocationStatus(
+        id=allocation.id, node=NodeId("n1"), attempt=7, phase="running", started_at=ended.at + 4, last_exit=ended
+    )
+    killed_at = (NOW - killed_ago_s,) if killed_ago_s else ()
+    view = AllocationView(allocation=changed(allocation, attempt=7, failures=6, killed_at=killed_at), status=status)
+    assert severities(find(WEB, records=records(view))).get("restarts/shop/web") == severity
+
+
 def test_a_full_disk_is_an_error_that_names_its_largest_users() -> None:
     machine = MachineUsage(memory_bytes=0, disk_bytes=100, disk_total_bytes=100, disk_users=(("shop/web", 2**30),))
     problem = find(SERVING, **reported(machine=machine, full_disk="0 MiB are free")).problems["disk/db1"]
