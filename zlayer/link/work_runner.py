@@ -224,7 +224,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                     raise NotServedError("this process has no network")
                 yield msgspec.json.encode(await self.count_offline())
             case w.CheckRoom() if self.room is not None:
-                yield msgspec.json.encode(await self.room.admit(work.work, work.disk_bytes, work.memory_bytes))
+                yield msgspec.json.encode(
+                    await self.room.admit(work.work, work.disk_bytes, work.memory_bytes, work.deployments)
+                )
             case w.WatchRoom() if self.room is not None:
                 await self.room.watch(work.work, work.deployments)
             case w.FindDatabases(volumes=volumes, marker=marker):

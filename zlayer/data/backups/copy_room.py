@@ -22,17 +22,16 @@ async def yielding(
 
     Raises ConflictError without room, also in place of a failure that the lack of it may have caused.
     """
+    own = tuple(name.lower() for name in deployments)
     async with contextlib.AsyncExitStack() as stack:
         for node, size_bytes in sizes.items():
-            need = CheckRoom(work=work, disk_bytes=size_bytes, memory_bytes=memory_bytes)
-            await stack.enter_async_context(_yielding_on(nodes, node, need, deployments))
+            need = CheckRoom(work=work, disk_bytes=size_bytes, memory_bytes=memory_bytes, deployments=own)
+            await stack.enter_async_context(_yielding_on(nodes, node, need))
         yield
 
 
 @contextlib.asynccontextmanager
-async def _yielding_on(
-    nodes: Nodes, node: NodeId, need: CheckRoom, deployments: Collection[str]
-) -> AsyncIterator[None]:
+async def _yielding_on(nodes: Nodes, node: NodeId, need: CheckRoom) -> AsyncIterator[None]:
     try:
         kills = await nodes.ask(node, need)
     except NotServedError:  # the node is older, and checks the disk once in each step
@@ -40,14 +39,14 @@ async def _yielding_on(
     if kills is None:
         yield
         return
-    watch = WatchRoom(work=need.work, deployments=tuple(name.lower() for name in deployments))
+    watch = WatchRoom(work=need.work, deployments=need.deployments)
     async with stopped_by(_watch(nodes, node, watch)):
         try:
             yield
         except (ConflictError, BackupTargetError, InvalidError):
             raise
         except ZlayerError as exc:
-            if await nodes.ask(node, CheckRoom(work=need.work)) == kills:
+            if await nodes.ask(node, CheckRoom(work=need.work, deployments=need.deployments)) <= kills:
                 raise
             raise ConflictError(
                 f"{need.work} was not done: it needs more memory",

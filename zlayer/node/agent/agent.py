@@ -324,6 +324,10 @@ class Agent:
                 return replica.state.assignment
         return None
 
+    def count_oom_kills(self) -> Mapping[str, int]:
+        """Return how often containers were killed for lack of memory, by deployment in lower case."""
+        return self._services.oom_counts
+
     def take_oom_kills(self) -> list[Allocation]:
         """Return an allocation for each time that a container was killed for lack of memory since the last call."""
         kills = list(self._services.oom_kills)

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import read_small_file
@@ -18,15 +18,24 @@ _OOM_KILLS = re.compile(rb"^oom_kill (\d+)$", re.MULTILINE)
 class NodeRoom:
     """The disk and the memory that the services of this node leave."""
 
-    def __init__(self, paths: Paths, instance: str, runtime: Runtime, guard: DiskGuard) -> None:
+    def __init__(
+        self,
+        paths: Paths,
+        instance: str,
+        runtime: Runtime,
+        guard: DiskGuard,
+        count_kills: Callable[[], Mapping[str, int]] = dict,
+    ) -> None:
+        """`count_kills`: returns how often containers were killed for lack of memory, by deployment."""
+        self._count_kills = count_kills
         self._paths = paths
         self._instance = instance
         self._runtime = runtime
         self._guard = guard
 
-    async def admit(self, work: str, disk_bytes: int, memory_bytes: int) -> int:
+    async def admit(self, work: str, disk_bytes: int, memory_bytes: int, own: Collection[str] = ()) -> int:
         """Raise ConflictError unless so much is free. Return how many processes the kernel has killed for lack of
-        memory since the boot."""
+        memory since the boot, less the killed containers of deployments other than the `own` ones."""
         free_bytes = await asyncio.to_thread(self._read_free_memory)
         if free_bytes < memory_bytes:
             raise ConflictError(
@@ -36,7 +45,8 @@ class NodeRoom:
             )
         await self._guard.at(self._paths.volumes).admit(Demand(work, disk_bytes))
         kills = _OOM_KILLS.search(read_small_file("/proc/vmstat"))
-        return int(kills[1]) if kills else 0
+        others = sum(count for name, count in self._count_kills().items() if own and name not in own)
+        return int(kills[1]) - others if kills else 0
 
     async def watch(self, work: str, deployments: Collection[str]) -> None:
         """Wait until the disk is at its reserve. Then kill the containers of the deployments, and raise ConflictError.

@@ -1,6 +1,6 @@
 """What the tasks of all replicas on this node share: the packages below the agent, and the agent's own parts."""
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
@@ -104,3 +104,5 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}
     # An allocation for each kill for lack of memory that the history has not taken yet
     oom_kills: deque[Allocation] = msgspec.field(default_factory=lambda: deque(maxlen=MAX_UNREAD_KILLS))
+    # The number of such kills since the agent's start, by deployment in lower case
+    oom_counts: Counter[str] = msgspec.field(default_factory=Counter)

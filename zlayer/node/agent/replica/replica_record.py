@@ -326,6 +326,7 @@ class ReplicaRecord:
         self.is_end_written = False
         if exit_record.oom_killed:
             self._services.oom_kills.append(self.state.assignment.allocation)
+            self._services.oom_counts[self.state.assignment.allocation.deployment.lower()] += 1
         is_fine = was_requested or (exit_record.code == 0 and bool(self.state.assignment.allocation.run))
         is_fine = is_fine or self._is_completed
         self.note_event("stopped" if was_requested else "exited", exit_record.reason, "info" if is_fine else "warning")
