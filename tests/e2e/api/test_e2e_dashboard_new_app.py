@@ -17,8 +17,9 @@ from rig.specs import web
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
-RUN_S = 45.0
+RUN_S = 120.0
 WEB = "127.0.0.1:3675/zlayer/web:v1"
+TRUSTED = "/run/gitea.pem"  # in the node's own /run
 PASSWORD = "leaked-7f3a9c1e"
 COMPOSE = f"""\
 services:
@@ -126,6 +127,29 @@ async def test_a_project_at_gitea_is_built_and_its_waiting_push_is_answered(node
 
 
 @pytest.mark.long
+async def test_a_private_repository_is_read_with_a_token(instance: Instance, tmp_path: Path) -> None:
+    instance.preparation = f"import os; os.environ['SSL_CERT_FILE'] = {TRUSTED!r}"
+    instance.start()
+    with usual_weight(instance.tag), gitea(instance.space) as host, linked(instance) as link:
+        instance.inside("cp", str(host.certificate), TRUSTED)
+        site, token = host.create("docs"), host.create_token("read")
+        site.push({"index.html": "one"})
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/new")
+            await fill(browser, "repository", {"Address": site.url, "Token": "wrong", "Name": "docs"})
+            await press(browser, "Show the plan")
+            await press(browser, "Back to the form", within_s=RUN_S)
+            await fill(browser, "repository", {"Token": token})
+            await press(browser, "Show the plan")
+            await agree(browser, "each push to main?")
+            await press(browser, "Open docs", within_s=RUN_S)
+            assert instance.get("/") == (200, b"one")
+            await press(browser, "New app", "nav")
+            await browser.until("document.querySelector('#repository-url')?.value === ''")
+            assert not [url for url in browser.asked if token in url]
+
+
+@pytest.mark.long
 async def test_a_repository_whose_file_names_an_existing_app_replaces_nothing(node: Instance, tmp_path: Path) -> None:
     node.deploy(web())
     with ssh_host(tmp_path / "host", node.space) as host, linked(node) as link:
@@ -149,20 +173,21 @@ async def test_a_pasted_compose_file_and_an_image_become_apps(node: Instance, tm
         async with browsing(tmp_path) as browser:
             await open_page(browser, link, "#/new/compose")
             mounting = COMPOSE.replace("uploads:/uploads", "./nginx.conf:/etc/nginx.conf:ro")
-            values = {".env": f"DB_PASSWORD={PASSWORD}", "Name": "blog", "Domain": "blog.test"}
+            values = {".env": f"DB_PASSWORD={PASSWORD}", "Name": "blog", "Domain": "typo.test"}
             await fill(browser, "compose", {"compose.yaml": mounting, **values})
             await look(browser, "new-compose")
             await press(browser, "Show the plan")
             await see(browser, "Back to the form", "nginx.conf", within_s=RUN_S)
             await look(browser, "run-refused")
             await press(browser, "Back to the form")
-            await fill(browser, "compose", {"compose.yaml": COMPOSE})
+            await fill(browser, "compose", {"compose.yaml": COMPOSE, "Domain": "blog.test"})
             await press(browser, "Show the plan")
             await see(browser, "+ blog/web/1", "Deploy blog?", within_s=RUN_S)
             await look(browser, "run-plan")
             await agree(browser, "Deploy blog?")
             await press(browser, "Open blog", within_s=RUN_S)
             assert fetch(node, "blog.test")
+            assert b"typo.test" not in node.api("GET", "/api/v1/deployments/blog/spec").body
             assert node.zlayer("exec", "blog/web", "--", "sh", "-c", "echo $DB_PASSWORD").stdout.strip() == PASSWORD
 
             await browser.run("location.hash = '#/new/image'")

@@ -109,7 +109,9 @@ class Repos:
         def decide() -> RepoRecord:
             same = (repo for repo in self._read_all() if not repo.url and repo.name.lower() == request.name.lower())
             repo = next(same, None) or self._create(request.name)
-            files = {**repo.files, COMPOSE_FILE: request.compose}
+            # Without a deployment, the written zlayer.yaml has the hosts and services of a file that was given up
+            is_edit = read_deployed(self._cache, self._tables, repo, self._clock.now()) is not None
+            files = {**(repo.files if is_edit else {}), COMPOSE_FILE: request.compose}
             repo = replace(repo, files=files, hosts=request.hosts, server_host=request.server_host)
             return self._with_run(repo, RunRequest(options=request.options, env_file=request.env_file), caller)
 

@@ -45,7 +45,10 @@ export function chooser(live, asked, redraw) {
 
 const commonFields = (form) => [
   form.field("name", "Name", { required: true, pattern: "[a-z0-9][a-z0-9\\-]{1,61}[a-z0-9]", placeholder: "my-shop", hint: "3 to 63 of a-z, 0-9 and -." }),
-  form.field("domain", "Domain", { placeholder: "shop.example.com", hint: "Optional. The app is served there by HTTPS; without one, at the server's address." }),
+  form.field("domain", "Domain", {
+    placeholder: "shop.example.com",
+    hint: `Optional. The app is served there by HTTPS; without one, at the server's address.${form === imageForm ? "" : " If several services have ports, write SERVICE=DOMAIN."}`,
+  }),
 ];
 
 const envField = (form) =>
