@@ -164,7 +164,7 @@ async def test_a_crash_and_a_failed_job_are_shown_as_such_and_lead_to_their_logs
             await open_page(browser, link, "#/")
             await browser.until(f"{row_state('db')} === 'state wrong crashing'")
             await browser.until(f"/^state (warn|wrong) failed$/.test({row_state('migrate')})")
-            for subject in ("shop/db", "tasks/migrate"):
+            for subject in ("shop/db", "tasks"):  # the failed job is a part of its failed deploy
                 await browser.run("location.hash = '#/'")
                 logs = f"""document.querySelector('.problems a[href^="#/logs/{subject}"]')"""
                 await browser.until(f"{logs} !== null && document.body.innerText.includes({MARKUP!r})")

@@ -8,6 +8,7 @@ import pytest
 from e2e.api.test_e2e_dashboard import linked, open_page
 from e2e.api.test_e2e_dashboard_actions import CONFIRM, button, click, count_requests, double_click, picture, result
 from rig.api.browser import Browser, browsing
+from rig.api.forms import unfold_warnings
 from rig.data.continuous import Shop
 from rig.data.postgres import write_postgres_image
 from rig.data.rest_target import PASSWORD, USER, rest_server
@@ -156,6 +157,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
         async with browsing(tmp_path) as browser:
             await browser.resize(360, 740)
             await open_page(browser, link, "#/")
+            await unfold_warnings(browser)
             await shows(browser, "main", "no recent backup of shop/db", "zlayer backup verify shop/db")
             await picture(browser, "unproven")
             await browser.run("location.hash = '#/service/shop/db'")
@@ -212,7 +214,7 @@ async def test_a_roll_back_asks_and_names_commits_and_changes(node: Instance, tm
         async with browsing(tmp_path) as browser:
             await browser.resize(1440, 900)
             await open_page(browser, link, "#/service/shop/web")
-            await shows(browser, "main", "9c03d2a", "MODE", "fast", "$S:stripe", "Secrets")
+            await shows(browser, "main", "9c03d2a", "MODE", "fast", "‹secret stripe›", "Secrets")
             assert "hunter22" not in await browser.text()
             await picture(browser, "variables")
             await browser.run("location.hash = '#/deployment/shop'")

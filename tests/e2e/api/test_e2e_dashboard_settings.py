@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from e2e.api.test_e2e_dashboard import linked, open_page
 from rig.api.browser import browsing
-from rig.api.forms import LISTEN, MARKUP, TRUST, fill, list_faults, look, press, see, signed_in
+from rig.api.forms import LISTEN, MARKUP, TRUST, fill, list_faults, look, press, see, signed_in, unfold_warnings
 from rig.data.rest_target import PASSWORD, USER, rest_server
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import Instance
@@ -48,6 +48,7 @@ async def test_backups_and_notifications_are_set_up_from_their_warnings(
     with WebReceiver(channel) as receiver, linked(node) as link:
         async with browsing(tmp_path, TRUST) as browser:
             await open_page(browser, link, "#/")
+            await unfold_warnings(browser)
             await press(browser, "Set up backups")
             await see(browser, "In no backup yet: shop/web", "Nobody has seen the key yet")
             await fill(browser, "target", {"Address": MARKUP})
@@ -70,6 +71,7 @@ async def test_backups_and_notifications_are_set_up_from_their_warnings(
             await see(browser, key := node.zlayer("backup", "key").stdout.strip())
 
             await press(browser, "Services", "nav")
+            await unfold_warnings(browser)
             await press(browser, "Set up notifications")
             await fill(browser, "notice", {"Address": f"http://127.0.0.1:{HOOK_PORT}/secret-path"})
             await press(browser, "Add and send a test")

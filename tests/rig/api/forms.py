@@ -37,6 +37,11 @@ async def press(browser: Browser, text: str, within: str = "main", within_s: flo
     await browser.until(f"(one => (one?.click(), !!one))({found})", within_s)
 
 
+async def unfold_warnings(browser: Browser) -> None:
+    """Open the folded warnings of the first page."""
+    await browser.until("(one => (one?.click(), !!one))(document.querySelector('.troubles .fold > summary'))")
+
+
 async def see(browser: Browser, *texts: str, within_s: float = 0.0) -> None:
     """Wait until the page shows all texts."""
     await browser.until(f"{json.dumps(texts)}.every(one => document.body.innerText.includes(one))", within_s)

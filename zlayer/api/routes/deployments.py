@@ -208,19 +208,24 @@ class DeploymentRoutes(Controller):
         defaults: FromQuery[bool] = True,
         short_forms: FromQuery[bool] = False,
         as_json: FromQuery[bool] = False,
+        revision: Annotated[int, QueryParameter(ge=0)] = 0,
     ) -> Response[str]:
         """Read the deployed file as YAML, including all default values.
 
         `defaults=false` omits these, and each value that other fields imply. `short_forms=true` does the same, and
         also restores database lines such as `postgres: 17`, their `${URL:…}`, and `release`. `as_json=true` writes
-        the same YAML in the syntax of JSON, for callers without a parser of YAML.
+        the same YAML in the syntax of JSON, for callers without a parser of YAML. `revision` selects a kept
+        revision; the ETag is always that of the current one.
         """
         record = deps.deployments.record(name)
+        specs = {0: record.spec} | {kept.revision: kept.spec for kept in deps.deployments.history(name)}
+        if revision not in specs:
+            raise NotFoundError(f"revision {revision} of {name} is not kept", fix=f"zlayer rollout history {name}")
         form: Literal["yaml", "json"] = "json" if as_json else "yaml"
         if defaults and not short_forms:
-            text = await asyncio.to_thread(dump, record.spec, form)
+            text = await asyncio.to_thread(dump, specs[revision], form)
         else:
-            text = await asyncio.to_thread(dump_editable, record.spec, form, has_short_forms=short_forms)
+            text = await asyncio.to_thread(dump_editable, specs[revision], form, has_short_forms=short_forms)
         return Response(text, media_type="application/yaml", headers={"ETag": etag(record.revision)})
 
     @get("/{name:str}/watch", media_type="application/x-ndjson", responses=problems(404))

@@ -5,7 +5,7 @@ import { NoResponseError, deletion, get, missingBackup, path, send, sendAndWait 
 import { changeList, commitOf } from "./changes.js";
 import { h, show } from "./dom.js";
 import { ago, time } from "./format.js";
-import { command } from "./parts.js";
+import { command, prose } from "./parts.js";
 
 const ROLES = ["reader", "deployer", "operator", "admin"]; // each includes those before it
 const SHOWN_MS = 8000; // how long a result stays
@@ -94,6 +94,9 @@ function open(asked) {
   redraw();
 }
 
+// A question belongs to the page on which it was asked.
+export const closeQuestion = () => question && open(null);
+
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 // Asks a question, and resolves to whether the user has agreed.
@@ -158,8 +161,7 @@ export function runNow(live, one) {
 export function rollBack(live, name, to = 0) {
   const route = path("deployments", name, "undo");
   const text = to ? `Roll back to ${to}` : "Roll back";
-  const label = `${text} ${name}`;
-  const ask = async () => {
+  const ask = async (label) => {
     const [plan, revisions] = await Promise.all([get(route, { to }), get(path("deployments", name, "revisions"))]);
     if (!plan.is_changed) throw new Error(`${name} has the spec of that revision already`);
     const describe = (number) => {
@@ -178,12 +180,22 @@ export function rollBack(live, name, to = 0) {
       run: () => perform(label, `${name} goes back to revision ${plan.restores}`, run),
     };
   };
+  return askFirst(live, "deployer", text, name, ask);
+}
+
+// After the automatic roll-back of revision 2, no other good revision exists.
+export const canRollBack = ({ revision, rolled_back_from }) => revision > 1 && rolled_back_from !== 2;
+
+// A button whose question needs the node's answers. `ask` gets the action's label, and resolves to the question.
+export function askFirst(live, role, text, name, ask) {
+  const label = `${text} ${name}`;
   const refuse = (error) => reportError(label, error, "The node does not respond. Nothing was changed.");
   const start = () => {
+    const place = location.hash;
     running.add(label);
-    ask().then(open, refuse).finally(() => running.delete(label));
+    ask(label).then((asked) => place === location.hash && open(asked), refuse).finally(() => running.delete(label));
   };
-  return plainButton(live, "deployer", text, name, start);
+  return plainButton(live, role, text, name, start);
 }
 
 export function backUp(live, one) {
@@ -230,8 +242,11 @@ export function decide(live, name, service) {
 
 export function remove(live, deployment) {
   const { name, revision, services, branch } = deployment;
-  const run = () => send("DELETE", path("deployments", name), undefined, { "If-Match": `"${revision}"` });
-  const text = `This deletes ${services.join(", ")}. ${branch ? "Its volumes are deleted, too." : "Volumes stay."}`;
+  const run = async () => {
+    await send("DELETE", path("deployments", name), undefined, { "If-Match": `"${revision}"` });
+    if (location.hash.split("/")[2] === name) location.hash = "#/"; // its pages no longer exist
+  };
+  const text = `This deletes ${services.join(", ")}. ${branch ? "Its volumes are deleted, too." : "Its volumes stay until you remove them under Storage."}`;
   const field = { label: `Type ${name} to confirm`, type: "text", pattern: name };
   const ask = { title: `Delete ${name}?`, text, field, button: "Delete" };
   return button(live, "operator", "Delete", name, `${name} is being deleted`, run, ask);
@@ -266,7 +281,7 @@ export function overlays(scheduleDraw) {
     h(
       "p",
       { key: "result", role: "status", class: `result ${result.level ?? ""}`, hidden: !result.text },
-      result.text,
+      prose(result.text),
       result.level === "wrong" && h("button", { type: "button", onclick: forgetError }, "Close"),
     ),
   ];

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { until } from "./format.js";
-import { breakable, empty, errorNotice, link, loading, state, table } from "./parts.js";
+import { breakable, empty, errorNotice, link, loading, prose, state, table } from "./parts.js";
 
 export function certificateTable(live) {
   if (live.error("certificates")) return errorNotice(live.error("certificates"));
@@ -18,7 +18,7 @@ export function certificateTable(live) {
     { name: "Expires", kind: "number", cell: (one) => until(one.not_after) },
     { name: "Renewal or retry", kind: "number more", cell: (one) => until(one.next_at) },
     { name: "Used by", cell: (one) => one.endpoints.map(endpoint) },
-    { name: "Message", kind: "text", cell: (one) => one.message },
+    { name: "Message", kind: "text", cell: (one) => prose(one.message) },
   ];
   return table("Certificates", columns, found, (one) => one.name);
 }

@@ -1,6 +1,7 @@
-// Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file.
+// Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file,
+// `#/deploy/NAME/REVISION` with that of an earlier revision.
 
-import { ApiError, getRevision, path, send, sendAndWait } from "./api.js";
+import { ApiError, SIGNED_OUT, getRevision, path, send, sendAndWait } from "./api.js";
 import { CALLER, may, report } from "./actions.js";
 import { changeList } from "./changes.js";
 import { h } from "./dom.js";
@@ -15,16 +16,30 @@ services:
     endpoints:
       - {name: web, protocol: http, port: 80, expose: public}
 `;
+const HINT = "`db: {postgres: 17}` adds a database, and `${URL:db}` in `env` connects to it. `zlayer spec explain` describes every field.";
 
 let text = FIRST_APP;
 let plan = null; // the plan for `text`
 let error = null;
 let isBusy = false;
-let loadedName = ""; // the deployment whose file was loaded; null: load it again
+let loadedPlace = null; // NAME/REVISION of the address for which the file was loaded; null: load it again
+let loadedName = "";
+let loadedText = FIRST_APP;
 let loadedRevision = 0; // 0: `text` is no edit of that file
 
+// Edited files by their place, each with its revision, so that the node refuses one that has become outdated. They may
+// contain passwords, so they stay in memory only.
+const drafts = new Map();
+
 // The deployment may change while the user is on another page.
-window.addEventListener("hashchange", () => (loadedName &&= null));
+window.addEventListener("hashchange", () => {
+  if (loadedPlace !== null && text !== loadedText) drafts.set(loadedPlace, [text, loadedText, loadedRevision]);
+  loadedPlace = null;
+});
+window.addEventListener(SIGNED_OUT, () => {
+  drafts.clear();
+  loadedPlace = null;
+});
 
 // With another name, the text is a copy and no edit.
 const editedRevision = () => (/^deployment:\s*["']?([\w.-]+)/m.exec(text)?.[1].toLowerCase() === loadedName?.toLowerCase() ? loadedRevision : 0);
@@ -33,12 +48,12 @@ const request = () => ({ spec: text, source: FILE, edits: editedRevision() || un
 export const title = ([name]) => (name ? `Deploy ${name}` : "Deploy");
 export const feeds = () => [];
 
-export function view(live, [name = ""], redraw) {
+export function view(live, [name = "", revision = ""], redraw) {
   const head = heading(title([name]));
   if (live.isLoading(CALLER.key)) return [head, loading()];
   // Readers do not load the file, which may contain passwords.
   if (!may(live, "deployer")) return [head, h("p", { class: "notice" }, "Your token may only read.")];
-  if (name !== loadedName) load(name, redraw);
+  if (`${name}/${revision}` !== loadedPlace) load(name, revision, redraw);
   return [head, editor(redraw)];
 }
 
@@ -57,6 +72,10 @@ function editor(redraw) {
     event.preventDefault();
     take(event.dataTransfer.files[0]);
   };
+  const discard = () => {
+    loadedPlace = null;
+    redraw();
+  };
   const submit = (event) => {
     event.preventDefault();
     if (!isBusy) (plan ? deploy : check)(redraw);
@@ -74,12 +93,14 @@ function editor(redraw) {
       oninput: edited,
       ondrop: dropped,
     }),
+    h("p", { class: "quiet" }, prose(HINT)),
     error && mistakes(error),
     plan && planSection(plan),
     h(
       "div",
       { class: "controls" },
       h("button", { type: "submit", class: "primary", disabled: isBusy }, plan?.is_changed ? "Deploy" : "Show changes"),
+      (text !== loadedText || error) && h("button", { type: "button", key: "discard", onclick: discard }, "Discard my changes"),
       h("label", { for: "upload", class: "unseen" }, "Choose a file"),
       h("input", {
         id: "upload",
@@ -91,13 +112,16 @@ function editor(redraw) {
   );
 }
 
-async function load(name, redraw) {
-  loadedName = name;
-  [text, loadedRevision, plan, error] = [name ? "" : FIRST_APP, 0, null, null];
-  if (!name) return;
+async function load(name, revision, redraw) {
+  const place = `${name}/${revision}`;
+  const draft = drafts.get(place);
+  drafts.delete(place);
+  [loadedPlace, loadedName, plan, error] = [place, name, null, null];
+  [text, loadedText, loadedRevision] = draft ?? (name ? ["", "", 0] : [FIRST_APP, FIRST_APP, 0]);
+  if (draft || !name) return;
   await attempt(redraw, async () => {
-    const loaded = await getRevision(path("deployments", name, "spec"), { short_forms: true });
-    if (name === loadedName) [text, loadedRevision] = loaded;
+    const [loaded, current] = await getRevision(path("deployments", name, "spec"), { short_forms: true, revision });
+    if (place === loadedPlace) [text, loadedText, loadedRevision] = [loaded, loaded, current];
   });
 }
 
@@ -112,7 +136,7 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
     if (!(problem instanceof ApiError)) error = { message: lost, details: [] };
     else error = problem;
     if (problem.status === 412 && editedRevision()) {
-      error = { message: `${loadedName} has changed since revision ${loadedRevision}. Reload the page, and edit it again.`, details: [] };
+      error = { message: `${loadedName} has changed since revision ${loadedRevision}. Copy what you need, discard your changes, and edit it again.`, details: [] };
     }
   } finally {
     isBusy = false;
@@ -125,7 +149,11 @@ const check = (redraw) =>
 
 function deploy(redraw) {
   const lost = `The connection was lost, so ${plan.deployment} may or may not have been deployed. Show the changes again.`;
-  return attempt(redraw, () => deployPlanned(plan, request()).finally(() => (plan = null)), lost);
+  const run = async () => {
+    await deployPlanned(plan, request()).finally(() => (plan = null));
+    loadedText = text; // no longer a draft
+  };
+  return attempt(redraw, run, lost);
 }
 
 // Deploys the request whose plan the user has seen, unless the deployment has changed since, and opens its page.

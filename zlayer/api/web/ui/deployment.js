@@ -1,6 +1,6 @@
 // One deployment: its services, environments, revisions and events.
 
-import { may, remove, rollBack } from "./actions.js";
+import { canRollBack, may, remove, rollBack } from "./actions.js";
 import { changeLinks } from "./change.js";
 import { changeList, changeSummary, commitOf } from "./changes.js";
 import { h } from "./dom.js";
@@ -8,8 +8,8 @@ import { domainSection } from "./domains.js";
 import { appOf, environmentTable, isPreview, origin } from "./environments.js";
 import { DEPLOYMENTS, PROBLEMS, deployment, events, revisions } from "./feeds.js";
 import { ago } from "./format.js";
-import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
-import { problemList } from "./problems.js";
+import { addresses, empty, errorNotice, heading, link, loading, prose, section, state, table } from "./parts.js";
+import { lastLine, problemList } from "./problems.js";
 import { repoOf, repositorySection } from "./run.js";
 import { deploymentState, serviceState } from "./states.js";
 import { eventList } from "./timeline.js";
@@ -25,7 +25,7 @@ export function view(live, [name], redraw) {
   const found = live.value(key);
   if (!found) return [head, loading()];
   const list = live.value(PROBLEMS.key);
-  const { message, rolled_back_because, warnings } = found.deployment;
+  const { warnings } = found.deployment;
   const why = link(`why/${name}`, "Diagnosis");
   const repo = live.value(repoOf(name).key);
   const commit = commitOf(live.value(`revisions ${name}`) ?? [], found.deployment.revision);
@@ -39,22 +39,39 @@ export function view(live, [name], redraw) {
       h(
         "div",
         { class: "buttons", key: "buttons" },
-        found.deployment.revision > 1 && rollBack(live, name),
+        canRollBack(found.deployment) && rollBack(live, name),
         may(live, "deployer") && !isPreview(found) && link(`deploy/${name}`, "Deploy…"),
         remove(live, found.deployment),
       ),
     ),
-    (rolled_back_because || message) && h("p", { class: "notice", key: "message" }, rolled_back_because || message),
-    warnings.map((text) => h("p", { class: "notice", key: text }, text)),
+    failure(live, found.deployment, repo),
+    warnings.map((text) => h("p", { class: "notice", key: text }, prose(text))),
     problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),
     section("Services", services(found.services, list), !isPreview(found) && changeLinks(live, name, repo)),
     domainSection(live, found.services),
     repositorySection(live, repo, redraw),
     !found.deployment.base && environments(live, found),
     variableSection(live, found, redraw),
-    section("Revisions", history(live, name)),
+    section("Revisions", history(live, name, found.deployment.revision)),
     section("Timeline", eventList(live.value(`events ${name}/`))),
   ];
+}
+
+// The deployment's message; after a failed deploy, with the program's error and the way to correct it.
+function failure(live, details, repo) {
+  const text = details.rolled_back_because || details.message;
+  const ways = [link(`logs/${details.name}`, "Logs"), failedFileLink(live, details, repo)];
+  const more = failedRevision(details) > 0 && [lastLine(live, details.name), h("p", { class: "buttons" }, ways)];
+  return (text || more) && h("div", { class: "notice", key: "message" }, h("p", null, prose(text)), more);
+}
+
+const failedRevision = ({ status, revision, rolled_back_from }) => rolled_back_from ?? (status === "failed" ? revision : 0);
+
+// No link for a repository, whose correction is a push.
+export function failedFileLink(live, details, repo) {
+  const [name, failed] = [details.name, failedRevision(details)];
+  if (!failed || repo?.url || !may(live, "deployer")) return null;
+  return link(repo ? `change/${name}/compose` : `deploy/${name}/${failed}`, "Edit the failed file");
 }
 
 function environments(live, app) {
@@ -74,13 +91,14 @@ function services(found, list) {
       cell: (one) => (one.rtype === "service" ? `${one.replicas}/${one.desired_replicas}` : one.rtype),
     },
     { name: "Image", kind: "more", cell: (one) => h("code", null, one.image) },
-    { name: "Message", kind: "text", cell: (one) => one.message || one.held },
+    { name: "Message", kind: "text", cell: (one) => prose(one.message || one.held || "") },
   ];
   return table("Services", columns, found, (one) => one.name);
 }
 
-function history(live, name) {
-  const found = live.value(`revisions ${name}`);
+// The list of revisions is read less often than the number of the current one.
+function history(live, name, current) {
+  const found = live.value(`revisions ${name}`)?.map((one) => ({ ...one, is_current: one.revision === current }));
   if (!found) return loading();
   if (!found.length) return empty("No revisions are stored.");
   const columns = [

@@ -105,7 +105,7 @@ export const deployment = (name) => ({
   every_s: 1.5,
   read: () => get(path("deployments", name, "status")),
 });
-export const revisions = (name) => plain(`revisions ${name}`, 10, "deployments", name, "revisions");
+export const revisions = (name) => plain(`revisions ${name}`, 4, "deployments", name, "revisions");
 // The revisions up to `newest`, which do not change.
 export const pastRevisions = (name, newest) => plain(`revisions ${name} ${newest}`, 600, "deployments", name, "revisions");
 export const variables = (name, service) =>

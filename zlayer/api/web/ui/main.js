@@ -1,6 +1,6 @@
 // The page: selects the view, requests its data, and shows whether the node responds.
 
-import { CALLER, forgetError, ignoreRepeats, overlays } from "./actions.js";
+import { CALLER, closeQuestion, forgetError, ignoreRepeats, isLimited, may, overlays } from "./actions.js";
 import * as activity from "./activity.js";
 import { SIGNED_OUT, send, token } from "./api.js";
 import * as change from "./change.js";
@@ -23,15 +23,17 @@ import * as service from "./service.js";
 import * as settings from "./settings.js";
 import * as shell from "./shell.js";
 import * as signin from "./signin.js";
+import * as storage from "./storage.js";
 import * as timeline from "./timeline.js";
 import * as why from "./why.js";
 
-const VIEWS = { "": overview, activity, change, deploy, deployment, job: jobs, logs, new: newApp, node, nodes, run, service, settings, shell, timeline, why };
+const VIEWS = { "": overview, activity, change, deploy, deployment, job: jobs, logs, new: newApp, node, nodes, run, service, settings, shell, storage, timeline, why };
 const MOVED = { timeline: "activity", jobs: "activity", certificates: "nodes" }; // addresses without further segments
 const PLACES = [
   ["", "Services", ["deployment", "service", "shell", "logs", "why", "deploy", "change", "run"]],
   ["activity", "Activity", ["timeline", "job"]],
   ["nodes", "Nodes", ["node"]],
+  ["storage", "Storage", []],
   ["settings", "Settings", []],
   ["new", "New app", []],
 ];
@@ -84,21 +86,27 @@ function render() {
 }
 
 function bar(isSignedOut) {
-  const here = live.value("node");
+  const [here, caller] = [live.value("node"), live.value(CALLER.key)];
   return h(
     "header",
     { class: "bar", key: "bar" },
     h("p", { class: "brand" }, "zlayer", here && h("span", { class: "node" }, here.node)),
-    !isSignedOut && h("nav", { "aria-label": "Pages" }, PLACES.map(navigationLink)),
+    !isSignedOut && h("nav", { "aria-label": "Pages" }, PLACES.filter(isPermitted).map(navigationLink)),
     h(
       "div",
       { class: "tools" },
       !isSignedOut &&
         h("button", { type: "button", "aria-keyshortcuts": "Control+K", onclick: palette.open }, "Search ", h("kbd", { class: "more" }, "Ctrl K")),
       theme(),
+      !isSignedOut && caller && h("span", { class: "quiet caller more", key: "caller" }, `${caller.name} (${caller.roles.join(", ")})`),
       token.get() !== "" && !isSignedOut && h("button", { type: "button", onclick: signOut }, "Sign out"),
     ),
   );
+}
+
+function isPermitted([name]) {
+  if (name === "new") return may(live, "deployer");
+  return !["nodes", "settings"].includes(name) || !isLimited(live);
 }
 
 function navigationLink([name, text, below]) {
@@ -182,7 +190,10 @@ function navigate() {
   const name = (!parts.some(Boolean) && MOVED[first]) || first;
   const isMove = place.name !== name || place.parts.join("/") !== parts.join("/");
   place = name in VIEWS ? { name, parts: parts.filter(Boolean) } : { name: "", parts: [] };
-  if (isMove) forgetError();
+  if (isMove) {
+    forgetError();
+    closeQuestion();
+  }
   useFeeds();
   draw();
   if (isMove) {

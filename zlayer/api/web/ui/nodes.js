@@ -50,7 +50,7 @@ function dependentTable(dependents) {
 }
 
 // A used amount with its total and a meter; `–` is unknown.
-function used(value, total, format) {
+export function used(value, total, format) {
   if (!total) return "–";
   const text = `${value == null ? "–" : format(value)} of ${format(total)}`;
   return [h("div", null, text), value != null && h("meter", { max: total, value, "aria-label": text })];

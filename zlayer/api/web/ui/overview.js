@@ -1,6 +1,6 @@
-// The overview: problems first, then traffic and services.
+// The overview: errors and apps first. Warnings are folded, and charts follow the apps.
 
-import { may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
+import { canRollBack, may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { charts, lines } from "./charts.js";
 import { h } from "./dom.js";
 import { appOf, isPreview, origin, previewCard } from "./environments.js";
@@ -9,7 +9,7 @@ import { machineFigures, marks, readHistory, trafficFigures } from "./figures.js
 import { ago, count, latency, rate, time, until } from "./format.js";
 import { chooser } from "./new_app.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
-import { problemList } from "./problems.js";
+import { problemList, solvedOutages } from "./problems.js";
 import { deploymentState, serviceState, worstLevel } from "./states.js";
 
 export const title = () => "Services";
@@ -17,6 +17,7 @@ export const feeds = () => [NODE, DEPLOYMENTS, PROBLEMS, TRAFFIC, NODES, JOBS, C
 
 const MIN_FILTERED_SERVICES = 12; // the page has a filter only if there are more services
 const UNKNOWN = { message: "The list of problems cannot be read. Retrying…" };
+const IS_WIDE = matchMedia("(min-width: 48.01rem)").matches;
 let filterText = "";
 
 export function view(live, _, redraw) {
@@ -30,13 +31,17 @@ export function view(live, _, redraw) {
   const found = [...problems.filter((one) => !isNews(one)), ...(list?.changes ?? [])];
   return [
     list ? headline(found, deployments, live.lostAt) : [heading("Services"), errorNotice(refusal ?? UNKNOWN)],
-    problemList(live, [...found, ...problems.filter(isNews)]),
-    deployments.length > 0 && !live.error("traffic") && allCharts(live, deployments, redraw),
+    problemList(live, [...found, ...problems.filter(isNews)], { foldsWarnings: true }),
+    solvedOutages(live),
     deployments.length
       ? section("Services", services(live, deployments, known, redraw))
       : section("Deploy your first app", may(live, "deployer") ? chooser(live, "", redraw) : empty("Nothing is deployed yet.")),
+    deployments.length > 0 && !live.error("traffic") && fold("Charts", allCharts(live, deployments, redraw)),
   ];
 }
+
+// On a phone, the charts are several screens long.
+const fold = (text, content) => h("details", { key: text, class: "fold", open: IS_WIDE }, h("summary", null, text), content);
 
 function headline(found, deployments, lostAt) {
   const bad = found.filter((one) => one.kind !== "change").length;
@@ -102,7 +107,7 @@ function card(live, deployment, rows, known) {
       state(...deploymentState(deployment, live.value(PROBLEMS.key))),
       origin(deployment),
       h("span", { class: "quiet" }, `revision ${revision}, ${ago(updated_at)}`, note && [", commit ", h("code", null, note)]),
-      h("span", { class: "buttons" }, revision > 1 && rollBack(live, name), change, more),
+      h("span", { class: "buttons" }, canRollBack(deployment) && rollBack(live, name), change, more),
     ),
     table(`Services of ${name}`, columns(live, known), rows, (one) => one.name),
   );
@@ -112,14 +117,17 @@ function columns(live, known) {
   const id = (one) => `${one.deployment}/${one.name}`;
   const readings = (one) => (known ?? []).map(({ at, current }) => ({ ...current[`${one.deployment.toLowerCase()}/${one.name}`], at }));
   const current = (one) => readings(one).at(-1);
+  const traffic = [
+    { name: "Requests", kind: "more", cell: (one) => one.rtype === "service" && lines(readings(one), ["rate"]) },
+    { name: "Req/s", kind: "number more", cell: (one) => rate(current(one)?.rate) },
+    { name: "p99", kind: "number more", cell: (one) => latency(current(one)?.p99_us) },
+  ];
   return [
     { name: "Service", cell: (one) => [link(`service/${id(one)}`, one.name), addresses(one)] },
     { name: "State", cell: (one) => state(...serviceState(one, live.value(PROBLEMS.key))) },
     { name: "Ready", kind: "number", cell: (one) => ready(live, one) },
     { name: "Image", kind: "more", cell: (one) => h("code", { title: one.image }, shortImage(one.image)) },
-    { name: "Requests", kind: "more", cell: (one) => one.rtype === "service" && lines(readings(one), ["rate"]) },
-    { name: "Req/s", kind: "number more", cell: (one) => rate(current(one)?.rate) },
-    { name: "p99", kind: "number more", cell: (one) => latency(current(one)?.p99_us) },
+    ...(live.error("traffic") ? [] : traffic), // refused for a limited token
     { name: "Actions", kind: "buttons", cell: (one) => actions(live, one) },
   ];
 }

@@ -1,12 +1,12 @@
 // The command palette (Ctrl+K, ⌘K): finds objects and the actions that the caller's role permits, and diagnoses URLs.
 
-import { isLimited, may, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
+import { canRollBack, isLimited, may, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { h, show } from "./dom.js";
 import { DEPLOYMENTS, NODES } from "./feeds.js";
 import { href } from "./parts.js";
 
 const MAX_SHOWN = 12;
-const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", new: "New app", deploy: "Deploy a zlayer.yaml", logs: "Logs", why: "Diagnosis" };
+const PAGES = { "": "Services", activity: "Activity", nodes: "Nodes", storage: "Storage: disks, volumes and images", new: "New app", deploy: "Deploy a zlayer.yaml", logs: "Logs", why: "Diagnosis" };
 const CHANGES = { domain: "Add a domain to", memory: "Change memory of", database: "Add a database to" };
 const SETTINGS = { settings: "Backups and the recovery key", "settings/notifications": "Notifications" };
 
@@ -119,7 +119,7 @@ function entries(live) {
     ...services.map((one) => view(id(one), "Service", `service/${id(one)}`)),
     ...deployments.map(({ deployment }) => view(deployment.name, "Deployment", `deployment/${deployment.name}`)),
     ...(live.value("nodes") ?? []).map((one) => view(one.name, "Node", `node/${one.name}`)),
-    ...Object.entries(PAGES).map(([at, text]) => view(text, "Page", at)),
+    ...Object.entries(PAGES).filter(([at]) => at !== "nodes" || !isLimited(live)).map(([at, text]) => view(text, "Page", at)),
     ...Object.entries(isLimited(live) ? {} : SETTINGS).map(([at, text]) => view(text, "Settings", at)),
     ...services.flatMap((one) => [
       view(`Logs of ${id(one)}`, "Page", `logs/${id(one)}`),
@@ -131,7 +131,7 @@ function entries(live) {
     ),
     ...services.flatMap((one) => actionsOf(live, one)).filter(Boolean).map(action),
     ...deployments
-      .flatMap(({ deployment }) => [deployment.revision > 1 && rollBack(live, deployment.name), remove(live, deployment)])
+      .flatMap(({ deployment }) => [canRollBack(deployment) && rollBack(live, deployment.name), remove(live, deployment)])
       .filter(Boolean)
       .map(action),
   ];

@@ -2,14 +2,15 @@
 
 import { isLimited, may, restart } from "./actions.js";
 import { h } from "./dom.js";
-import { why } from "./feeds.js";
-import { minute } from "./format.js";
-import { advice, link, logsAt, state } from "./parts.js";
+import { pastProblems, why } from "./feeds.js";
+import { count, minute, minutes } from "./format.js";
+import { advice, link, logsAt, prose, state } from "./parts.js";
 import { problemLevel } from "./states.js";
 
 const MAX_SHOWN = 8; // further problems are folded, because the first ones often cause the others
 const BEFORE_S = 300; // the logs begin this long before the problem, because its cause comes first
 const OF_REPLICAS = ["service", "replicas", "requests", "restarts"]; // kinds for which a restart may help
+const DAY_S = 86400;
 const BACKUPS = ["settings", "Set up backups"];
 // By kind: the page on which an admin solves the problem, and the text of the link
 const SOLUTIONS = { "no-target": BACKUPS, "no-backup": BACKUPS, messages: ["settings/notifications", "Set up notifications"] };
@@ -28,14 +29,42 @@ function withEffects(all) {
     .map((cause) => ({ ...cause, effects: all.filter((part) => isPartOf(part, cause)) }));
 }
 
-export function problemList(live, all) {
+// `foldsWarnings`: only errors and changes are visible without a click.
+export function problemList(live, all, { foldsWarnings = false } = {}) {
   const problems = withEffects(all);
   if (!problems.length) return null;
   const list = (some, isFolded = false) =>
-    h("ul", { class: "findings problems", "aria-label": "Problems" }, some.map((one) => row(live, one, isFolded)));
+    some.length > 0 && h("ul", { class: "findings problems", "aria-label": "Problems" }, some.map((one) => row(live, one, isFolded)));
+  if (foldsWarnings) {
+    const isUrgent = (one) => one.severity === "error" || one.kind === "change";
+    const [urgent, rest] = [problems.filter(isUrgent), problems.filter((one) => !isUrgent(one))];
+    const warnings = rest.filter((one) => one.severity === "warning").length;
+    const label = warnings ? state(count(warnings, "warning"), "warn") : state(count(rest.length, "notice"), "off");
+    const summary = h("summary", null, label, " ", rest.map((one) => one.summary.replaceAll("`", "")).join("; "));
+    const folded = rest.length > 0 && h("details", { key: "warnings", class: "fold" }, summary, list(rest, rest.length > MAX_SHOWN));
+    return h("div", { class: "troubles", key: "troubles" }, list(urgent, urgent.length > MAX_SHOWN), folded);
+  }
   const rest = problems.slice(MAX_SHOWN);
   const more = rest.length > 0 && h("details", { key: "more" }, h("summary", null, `${rest.length} more`), list(rest, true));
   return h("div", { class: "troubles", key: "troubles" }, list(problems.slice(0, MAX_SHOWN)), more);
+}
+
+// The errors of the last day that are over. Without them, an app that has just come back looks as if it never failed.
+export function solvedOutages(live) {
+  const feed = pastProblems(DAY_S);
+  live.addFeeds([feed]);
+  const solved = (live.value(feed.key)?.solved ?? []).filter((one) => one.severity === "error" && one.kind !== "deploy");
+  const line = (one) =>
+    h(
+      "li",
+      { key: `${idOf(one)} ${one.since}`, class: "text" },
+      h("span", { class: "quiet" }, minutes(one.since, one.solved_at), " "),
+      prose(one.summary),
+      logsOf(one) && [" ", link(logsAt(logsOf(one), one.since - BEFORE_S, one.solved_at), "Logs")],
+    );
+  const lines = solved.toSorted((one, other) => other.since - one.since).map(line);
+  const summary = h("summary", null, `${count(lines.length, "outage")} in the last day`);
+  return lines.length > 0 && h("details", { key: "solved", class: "fold" }, summary, h("ul", null, lines));
 }
 
 function row(live, problem, isFolded) {
@@ -59,9 +88,9 @@ function row(live, problem, isFolded) {
     h(
       "div",
       { class: "text" },
-      h("strong", null, place ? link(place, summary) : summary),
+      h("strong", null, place ? link(place, prose(summary)) : prose(summary)),
       since > 0 && severity !== "notice" && [" ", h("span", { class: "quiet since" }, `since ${minute(since)}`)],
-      cause && h("div", null, cause),
+      cause && h("div", null, prose(cause)),
       hasLastLine && lastLine(live, target),
       effects.length > 0 && h("div", null, lead + effects.map((one) => one.summary).join("; ")),
       problem.command && !isExplained && !run && !solution && h("div", null, advice(problem.command)),
@@ -87,7 +116,7 @@ function placeOf({ kind, subject, services, deployment }) {
 }
 
 // The error at the end of the log, else its newest line. The diagnosis removes secret values from it.
-function lastLine(live, name) {
+export function lastLine(live, name) {
   live.addFeeds([why(name)]);
   const found = live.value(`why ${name}`);
   const text = found?.error_line || found?.log.at(-1)?.replace(/^\d{4}-\S+Z /, ""); // without the time

@@ -23,6 +23,7 @@ import {
   section,
   state,
   table,
+  prose,
 } from "./parts.js";
 import { problemList } from "./problems.js";
 import { serviceState } from "./states.js";
@@ -56,7 +57,7 @@ export function view(live, [name, service], redraw) {
     heading(way, state(...serviceState(found, list)), addresses(found), ways(id, found), buttons(live, name, found)),
     dataNotices(live, found),
     problemList(live, problems),
-    found.message && !problems.some((one) => one.cause === found.message) && h("p", { class: "notice", key: "message" }, found.message),
+    found.message && !problems.some((one) => one.cause === found.message) && h("p", { class: "notice", key: "message" }, prose(found.message)),
     found.held && !problems.some((one) => one.cause === found.held) && h("p", { class: "notice", key: "held" }, found.held),
     charts({ past, figures, marks: [...historyMarks(past), ...marks(live, [], concerns)], logs: id }, redraw),
     hasTraffic && pathSection(past),
@@ -115,13 +116,15 @@ function stateOf(one) {
 const messageOf = (one) =>
   one.message || (one.exit_reason ? `last exit: ${one.exit_reason}, ${ago(one.exited_at)}` : "");
 
-// References such as `$S:NAME` are shown as written; the API sends no secret's value.
+// The API sends no secret's value, only references such as `$S:NAME`.
+const nameSecrets = (value) => String(value).replace(/^\$S:(.+)$/, "‹secret $1›").replace(/(?<!\$)\$\{S:([^{}]+)\}/g, "‹secret $1›");
+
 function environment(found) {
   const env = Object.entries(found?.env ?? {});
   const secrets = Object.entries(found?.secrets ?? {});
   const columns = (second) => [
     { name: "Name", cell: ([name]) => h("code", null, name) },
-    { name: second, kind: "text", cell: ([, value]) => h("code", null, value) },
+    { name: second, kind: "text", cell: ([, value]) => h("code", null, nameSecrets(value)) },
   ];
   return [
     env.length > 0 && section("Variables", table("Variables", columns("Value"), env, ([name]) => name)),

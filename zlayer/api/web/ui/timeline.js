@@ -3,13 +3,15 @@
 import { h } from "./dom.js";
 import { events } from "./feeds.js";
 import { formatDuration, time } from "./format.js";
-import { empty, errorNotice, heading, link, loading } from "./parts.js";
+import { empty, errorNotice, heading, link, loading, prose } from "./parts.js";
 
 const MAX_PAUSE_S = 300; // an event after a longer pause starts a new group
 const MAX_OVERLAP_S = 30; // the same, if another revision's group has started since
 
 const MAX_STEPS = 30; // in groups with more steps, those in the middle are folded
 const UNFOLDED_STEPS = 8; // number of steps shown before and after the folded part
+
+const PROOFS = /\b([a-z0-9-]+)-proof-[a-z0-9]{6}\b/gi; // the temporary deployments in which backups are tested
 
 const OF_LEVEL = { info: "off", warning: "warn", error: "wrong" };
 
@@ -51,7 +53,8 @@ export function groupEvents(found) {
 function eventGroup({ deployment, revision, steps }) {
   const begun = steps[0].at;
   const whole = steps.at(-1).at - begun;
-  const name = deployment ? link(`deployment/${deployment}`, deployment) : "The node";
+  const tested = deployment?.replace(PROOFS, "Restore test of $1");
+  const name = tested !== deployment ? tested : deployment ? link(`deployment/${deployment}`, deployment) : "The node";
   return h(
     "li",
     { key: `${deployment} ${begun}` },
@@ -100,6 +103,6 @@ function step(one, index, begun) {
     h("span", { class: "after" }, index ? `+${formatDuration(one.at - begun)}` : time(begun).slice(-8)),
     h("span", { class: "kind" }, one.kind, one.level !== "info" && h("span", { class: "unseen" }, ` (${one.level})`)),
     h("span", { class: "object" }, object),
-    h("span", { class: "text" }, one.message, one.count > 1 && h("span", { class: "quiet" }, ` (${one.count} times since ${time(one.first_at)})`)),
+    h("span", { class: "text" }, prose(one.message.replace(PROOFS, "the restore test of $1")), one.count > 1 && h("span", { class: "quiet" }, ` (${one.count} times since ${time(one.first_at)})`)),
   );
 }

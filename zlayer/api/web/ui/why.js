@@ -2,8 +2,10 @@
 
 import { may } from "./actions.js";
 import { h } from "./dom.js";
-import { DEPLOYMENTS, why } from "./feeds.js";
-import { advice, empty, errorNotice, heading, link, loading, section, state } from "./parts.js";
+import { failedFileLink } from "./deployment.js";
+import { DEPLOYMENTS, deployment, why } from "./feeds.js";
+import { advice, empty, errorNotice, heading, link, loading, prose, section, state } from "./parts.js";
+import { repoOf } from "./run.js";
 import { eventList } from "./timeline.js";
 
 export const title = (parts) => (parts.length ? `Diagnosis of ${parts.join("/")}` : "Diagnosis");
@@ -60,7 +62,7 @@ function answer(live, key) {
     h(
       "div",
       { class: `cause ${level}`, key: "cause" },
-      h("p", null, found.cause),
+      h("p", null, prose(found.cause)),
       found.error_line && h("p", null, "Last error: ", h("code", null, found.error_line)),
       found.fix && h("p", { class: "fix" }, advice(found.fix)),
     ),
@@ -71,14 +73,17 @@ function answer(live, key) {
 }
 
 function fact(one, index) {
-  return h("li", { key: index }, state(one.state), h("strong", null, one.name), h("span", { class: "text" }, one.text));
+  return h("li", { key: index }, state(one.state), h("strong", null, one.name), h("span", { class: "text" }, prose(one.text)));
 }
 
 // Links to other pages of a deployment, service or replica; none for a URL.
 function ways(live, [name, service, replica]) {
   if (!name || name.includes(":")) return null;
   if (!service) {
-    const pages = [link(`deployment/${name}`, "Deployment"), may(live, "deployer") && link(`deploy/${name}`, "Deploy…")];
+    live.addFeeds([deployment(name), repoOf(name)]);
+    const [found, repo] = [live.value(deployment(name).key), live.value(repoOf(name).key)];
+    const edit = (found && failedFileLink(live, found.deployment, repo)) || (may(live, "deployer") && link(`deploy/${name}`, "Deploy…"));
+    const pages = [link(`deployment/${name}`, "Deployment"), edit];
     return h("nav", { class: "ways", "aria-label": "More about this deployment" }, pages);
   }
   const logs = ["logs", name, service, replica].filter(Boolean).join("/");
