@@ -111,6 +111,7 @@ def test_a_compose_project_is_added_at_a_terminal_and_follows_its_pushes(
     assert warning["summary"].startswith(f"shop runs {second}, but main is at {broken}: ")
     assert "zlayer repo logs shop" in node.zlayer("status").stdout
     assert broken in node.zlayer("why", "shop/web", check=False).stdout
+    assert broken in node.zlayer("why", "shop", check=False).stdout
 
     shop.run("reset", "-q", "--hard", second)
     renamed = shop.push({"compose.yaml": COMPOSE.replace("uploads:", "files:").replace("{uploads", "{files")})

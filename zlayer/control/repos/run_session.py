@@ -257,5 +257,6 @@ class RunSession:
             raise ConflictError(
                 f"there is a deployment {name} already, and the repository has no zlayer.yaml",
                 why="zlayer would guess its services again",
-                fix="commit the files that `zlayer ship` has written for it, and push",
+                fix="commit the files that `zlayer ship` has written for it, and push. If they are lost, `zlayer ship` "
+                "in a clone writes them again",
             )

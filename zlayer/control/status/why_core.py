@@ -24,7 +24,7 @@ from zlayer.control.diagnosis.service_core import (
 )
 from zlayer.control.status.status_core import describe_progress
 from zlayer.control.status.why_job_core import job_facts
-from zlayer.control.status.why_problems_core import NEEDS, describe_outage, with_problems
+from zlayer.control.status.why_problems_core import NEEDS, describe_outage, with_deployment_problems, with_problems
 from zlayer.control.status.why_replica_core import fact_of, name_of, replica_facts
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import CertificateView, ServiceDetails
@@ -168,6 +168,10 @@ def explain_deployment(evidence: Evidence) -> WhyView:
 
     Of services in the same state, a cause comes before its effects; then the one that has made a revision fail.
     """
+    return with_deployment_problems(_explain_services(evidence), evidence.problems)
+
+
+def _explain_services(evidence: Evidence) -> WhyView:
     record = evidence.observed.record
     answers = [explain_service(evidence, name) for name in sorted(record.spec.services)]
     if not answers:

@@ -2,10 +2,12 @@
 
 from collections.abc import Sequence
 
+import msgspec
+
 from zlayer.control.diagnosis.causes_core import Outage
 from zlayer.model.diagnosis.problem_kinds import row_of
 from zlayer.model.problems import ProblemView, name_cause_first
-from zlayer.model.why import WhyFact
+from zlayer.model.why import WhyFact, WhyView
 
 NEEDS = "needs"  # the name of the fact about a needed service
 
@@ -25,6 +27,17 @@ def with_problems(
     first = [fact for is_seen, fact in added if is_seen]
     last = [fact for is_seen, fact in added if not is_seen]
     return [*first, *facts, *last]
+
+
+def with_deployment_problems(view: WhyView, problems: Sequence[ProblemView]) -> WhyView:
+    """Return the view of a deployment with the problems of no single service, such as a failed push. The first one is
+    the cause if the services have none."""
+    own = [one for one in problems if one.subject == view.target and row_of(one.kind).is_about_deployment]
+    added = [_fact(problem, view.target, has_outage=False) for problem in own]
+    view = msgspec.structs.replace(view, facts=(*view.facts, *(fact for fact in added if fact not in view.facts)))
+    if not added or view.state != "ok":
+        return view
+    return msgspec.structs.replace(view, state=added[0].state, cause=added[0].text, fix=added[0].fix)
 
 
 def _fact(problem: ProblemView, service: str, *, has_outage: bool) -> WhyFact:

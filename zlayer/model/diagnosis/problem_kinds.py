@@ -34,6 +34,7 @@ class ProblemRow(msgspec.Struct, frozen=True):
     # `zlayer status` and `zlayer why`
     is_advice: bool = False  # nothing is broken now
     fact: str = ""  # the name of its fact in `why`; empty: that of the kind
+    is_about_deployment: bool = False  # `why DEPLOYMENT` lists it beside the services
     is_seen_by_visitors: bool = False  # `why` shows it before other notes
 
     # The outages of `zlayer why --since`
@@ -155,7 +156,7 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
     ),
     "downtime": ProblemRow("", is_repeated=False, is_moment=True, is_advice=True),
     "run": ProblemRow("the run {} has ended"),
-    "push": ProblemRow("pushes to {} are deployed again", "service_after_s", has_good=True),
+    "push": ProblemRow("pushes to {} are deployed again", "service_after_s", has_good=True, is_about_deployment=True),
     "push-warning": ProblemRow("", is_repeated=False),
     "update": ProblemRow(),
     "reboot": ProblemRow(),

@@ -18,6 +18,7 @@ from zlayer.errors import (
 NEEDS_PERSON = tuple(
     error.code for error in (ForbiddenError, LossNotConfirmedError, UpgradeNotConfirmedError, FilesNotKeptError)
 )
+ENV_FILE_NOT_KEPT = "Give --env-file again: the server has not kept that file"
 _NEEDS_EDIT = (InvalidError.code, SpecError.code, BuildFailedError.code, FilesNotKeptError.code)
 _SHIP_WITH_ADDITION = re.compile(r"zlayer ship(?= --(?:host|port)\b)")
 _SHIP = re.compile(r"(?<!`)zlayer ship\b(?! --(?:preview|from|builder))")
@@ -43,3 +44,9 @@ def adapt_fix(fix: str, code: str, name: str, kept: tuple[str, ...], *, is_push:
     if is_push and code in NEEDS_PERSON:
         return deploy
     return fix
+
+
+def advise_value(name: str) -> str:
+    """Return the advice for a variable that a commit needs, and the server lacks."""
+    deploy = f"zlayer repo deploy {name}"
+    return f"{deploy} --env-file FILE; or: zlayer env set {name} NAME, and then: {deploy}"

@@ -54,6 +54,7 @@ class Checkout:
         self._address = parse_address(access.url)
         self._can_ask = order.options.can_answer
         self._keys = Path()
+        self._has_shown_key = False
 
     def fetch(self) -> None:
         """Fill the folder, which is empty."""
@@ -98,6 +99,10 @@ class Checkout:
                     if git_core.has_unknown_host_key(str(failure)) and tries == 1:
                         self._trust_host()
                     elif git_core.is_refusal(str(failure)) and self._address.scheme == "ssh" and tries <= _KEY_TRIES:
+                        if self._has_shown_key:
+                            click.echo(
+                                f"{self._address.host} still refuses the key, or has no such repository", err=True
+                            )
                         self._ask_for_key(str(failure))
                     else:
                         raise
@@ -136,6 +141,7 @@ class Checkout:
 
     def _ask_for_key(self, errors: str) -> None:
         self._send(ShowKey())
+        self._has_shown_key = True
         click.echo(f"Add this deploy key, without write access, {_locate_keys(self._address)}:", err=True)
         click.echo(self._order.deploy_key, err=True)
         if not self._can_ask:

@@ -9,7 +9,7 @@ import click
 
 from zlayer.cli.exit import USAGE, run
 from zlayer.cli.repo import ship_hooks
-from zlayer.cli.repo.job.advice_core import NEEDS_PERSON, adapt_fix, rename_commands
+from zlayer.cli.repo.job.advice_core import ENV_FILE_NOT_KEPT, NEEDS_PERSON, adapt_fix, advise_value, rename_commands
 from zlayer.cli.repo.job.checkout import Checkout
 from zlayer.cli.repo.job.errors import FetchFailedError, NeedsPersonError
 from zlayer.cli.repo.job.leader import Leader
@@ -18,6 +18,7 @@ from zlayer.cli.repo.job.push_check import check_push
 from zlayer.cli.repo.job.review import Review
 from zlayer.cli.repo.job.terminal import Terminal
 from zlayer.cli.ship.ship import ship
+from zlayer.cli.ship.values.missing_values import MissingValueError
 from zlayer.client.api_client import ApiError
 from zlayer.errors import ConflictError, ZlayerError
 from zlayer.model.repos.job import BecomePush, End, Fetched, Keep, Message, Order
@@ -137,11 +138,15 @@ class _ShipRun:
         name, is_push = self._review.name, self._order.is_push
         if isinstance(error, FetchFailedError):
             self._trouble = error.trouble
+            if self._order.env_file is not None:
+                error.fix = f"{error.fix}. {ENV_FILE_NOT_KEPT}" if error.fix else ENV_FILE_NOT_KEPT
             return error
         is_local = not isinstance(error, ApiError)
         code = error.problem_type.rpartition(":")[2] if isinstance(error, ApiError) else error.code
         kept = tuple(self._written) if self._order.access is not None else ()
         fix = adapt_fix(error.fix, code, name, kept, is_push=is_push, is_local=is_local)
+        if isinstance(error, MissingValueError):
+            fix = advise_value(name)
         if isinstance(error, NeedsPersonError):
             fix = error.fix or f"zlayer repo deploy {name}"
         if is_push and (isinstance(error, NeedsPersonError) or code in (*NEEDS_PERSON, ConflictError.code)):

@@ -23,12 +23,16 @@ def refuse_placeholders(texts: Sequence[str], deployed: Deployed) -> None:
     raise InvalidError(f"the value of {name} is needed here", why=why, fix=_FIX.format(name))
 
 
+class MissingValueError(NotFoundError):
+    """The project needs a value that neither this checkout nor the server has."""
+
+
 def refuse_new_variables(values: ValueOrigins, deployed: Deployed, missing: str) -> None:
     """Raise NotFoundError if a variable is new since the server has got the required file that is `missing` here."""
     known = deployed.origins.unset if deployed.origins is not None else ()
     if names := ", ".join(name for name in values.origins.unset if name not in known):
         why = f"there is no {missing} here, and the last deploy did not use the variable"
-        raise NotFoundError(f"{names} would be empty", why=why, fix=_FIX.format(missing))
+        raise MissingValueError(f"{names} would be empty", why=why, fix=_FIX.format(missing))
 
 
 def find_doubtful(source: Source, values: ValueOrigins, deployed: Deployed, *, expects_dotenv: bool) -> dict[str, str]:
