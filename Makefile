@@ -148,6 +148,7 @@ histories-simulated:
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(SIMULATED),5000) * 2 / 5)) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
 	PYTHONPATH=tests $(PYTHON) -m histories.pushes $(or $(FIRST),0) $(or $(SENDERS),500)
+	PYTHONPATH=tests $(PYTHON) -m histories.updates $(or $(FIRST),0) $(or $(SENDERS),500)
 	PYTHONPATH=tests $(PYTHON) -m histories.kinds $(or $(FIRST),0) $$(($(or $(SENDERS),500) / 5))
 histories-real: # these mostly wait, so they run beside the others
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3

@@ -16,6 +16,7 @@ class ZlayerError(Exception):
 
     code: ClassVar[str] = "error"
     temporary: bool = False
+    epilogue: tuple[str, ...] = ()  # lines that the command line prints after the message
 
     def __init__(self, what: str, *, where: str = "", why: str = "", fix: str = "") -> None:
         super().__init__(hide_passwords(what))
@@ -103,6 +104,13 @@ class FilesNotKeptError(ConflictError):
     code = "files-not-kept"
     files: tuple[str, ...] = ()  # the paths that a request has to give up
     alternatives: tuple[str, ...] = ()  # the other ways to continue
+
+
+class UpdateBackupError(ConflictError):
+    """A service has `update: {backup: true}`, and the backup before its update has failed, or there is no backup
+    target. Nothing was deployed. `--no-backup` goes on without the backup; `--yes` does not."""
+
+    code = "update-backup"
 
 
 class UpgradeFailedError(ConflictError):

@@ -71,6 +71,8 @@ def print_error(error: ZlayerError) -> None:
     for name, text in (("where", error.where), ("why", error.why), ("try", error.fix)):
         if text:
             click.echo(f"  {name}: {without_controls(text)}", err=True)
+    for line in error.epilogue:
+        click.echo(without_controls(line), err=True)
 
 
 def _explain(error: Exception) -> ZlayerError | None:

@@ -467,7 +467,7 @@ def node_path(name: str, rest: str = "") -> str:
 
 def with_deleted_files(path: str, files: Iterable[str]) -> str:
     """Return the path of a request that may delete these files outside of volumes."""
-    return _add_query(path, urlencode([("delete_files", file) for file in files]))
+    return add_query(path, urlencode([("delete_files", file) for file in files]))
 
 
 def _request_target(path: str, query: dict[str, object]) -> str:
@@ -475,10 +475,11 @@ def _request_target(path: str, query: dict[str, object]) -> str:
     if "" in path.split("/")[1:] and path != "/":
         raise InvalidError("a name is empty", fix="write it; a variable of the shell may not be set")
     given = {key: _query_value(value) for key, value in query.items() if value not in (None, "")}
-    return _add_query(path, urlencode(given))
+    return add_query(path, urlencode(given))
 
 
-def _add_query(path: str, query: str) -> str:
+def add_query(path: str, query: str) -> str:
+    """Return the path with these further, encoded parameters."""
     return f"{path}{'&' if '?' in path else '?'}{query}" if query else path
 
 

@@ -4,7 +4,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from zlayer.client.api_client import ApiClient, ApiError, with_deleted_files
+from zlayer.client.api_client import ApiClient, ApiError, add_query, with_deleted_files
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import (
     DeployFailedError,
@@ -29,6 +29,7 @@ ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision 
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
 
 SUBMIT_S = 3600.0  # the node may copy a database's files for an upgrade before it answers
+BACKUP_S = 86400.0  # for a request that may wait for backups
 
 
 def submit(
@@ -38,27 +39,32 @@ def submit(
     if_revision: int | None = None,
     strict_upgrades: bool = False,
     delete_files: Sequence[str] = (),
+    no_backup: bool = False,
 ) -> DeploymentDetails:
     """Send the file. Returns when the node has accepted it; raises ApiError with all mistakes in `details`.
 
     `if_revision`: refuse the file unless the deployment is at this revision. `strict_upgrades`: the node refuses
     each upgrade of data that the request does not confirm, instead of deciding it. `delete_files`: paths
-    outside of volumes that the revision may delete.
+    outside of volumes that the revision may delete. `no_backup`: make none for `update: {backup: true}`.
     """
+    path = with_backup_choice(with_deleted_files("/api/v1/deployments", delete_files), is_skipped=no_backup)
     # The answer comes after an upgrade of the data, and after the seed of a first preview
     if request.branch or request.upgrades_data or request.accepts_losses:
-        return client.send(
-            "POST",
-            with_deleted_files("/api/v1/deployments", delete_files),
-            request,
-            DeploymentDetails,
-            if_match=if_revision,
-            timeout_s=None,
-        )
-    # A query parameter, because earlier servers refuse unknown fields of the body
-    path = "/api/v1/deployments" + ("?strict_upgrades=true" if strict_upgrades else "")
-    path = with_deleted_files(path, delete_files)
-    return client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=SUBMIT_S)
+        return client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=None)
+    if strict_upgrades:  # a query parameter, because earlier servers refuse unknown fields of the body
+        path = add_query(path, "strict_upgrades=true")
+    timeout_s = BACKUP_S if may_back_up(request) else SUBMIT_S
+    return client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=timeout_s)
+
+
+def may_back_up(request: DeployRequest) -> bool:
+    """Return whether the file can have `update: {backup: true}`. Only the server parses it."""
+    return "update" in request.spec and "backup" in request.spec
+
+
+def with_backup_choice(path: str, *, is_skipped: bool) -> str:
+    """Return the path of a deploy or restart that makes its backups, or not."""
+    return add_query(path, "no_backup=true") if is_skipped else path
 
 
 def find_missing_confirmation(refusal: ApiError) -> str:

@@ -41,6 +41,8 @@ from zlayer.data.previews import Previews
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.standby.standbys import Standbys
 from zlayer.data.state.backups import Backups
+from zlayer.data.updates.update_backups import UpdateBackups
+from zlayer.data.updates.ways_back import WaysBack
 from zlayer.data.volumes.standby_copies import StandbyCopies
 from zlayer.data.volumes.volume_moves import VolumeMoves
 from zlayer.data.volumes.volumes import Volumes
@@ -102,6 +104,8 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     listings: TargetListings | None = None  # the same
     recoveries: Recoveries | None = None  # the same
     recovery_plans: RecoveryPlans | None = None  # the same
+    update_backups: UpdateBackups | None = None  # the same
+    ways_back: WaysBack | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -214,6 +218,8 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         continuous=continuous,
         listings=listings,
         recoveries=recoveries,
+        update_backups=UpdateBackups(backups),
+        ways_back=WaysBack(tables, cache, backups, parts.clock),
         recovery_plans=RecoveryPlans(tables, cache, backups, later_backups, continuous, restores, recoveries),
         moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
         folder_losses=FolderLosses(tables, cache, parts.images),

@@ -373,6 +373,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
 
     depends: tuple[str, ...] = ()  # the services that it waits for
     warnings: tuple[str, ...] = ()  # only in the answer to a restart
+    backups: dict[str, str] = {}  # likewise; by service, the ID of the backup that was made before it
     database: str = ""  # the engine, if the service is a database server: postgres, mysql, mongodb or redis
     unbound: str = ""  # ADDRESS:PORT, if `message` reports that a node cannot listen there
     conditions: tuple[Condition, ...] = ()  # what is notable about the service, the worst first
@@ -408,6 +409,8 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     continues: int = 0  # if only variables or secrets have changed since a deploy: that deploy's revision
     taken: str = ""  # with `images_from`: the services whose images the request has taken, and from which revision
     copied: tuple[str, ...] = ()  # of a new preview: reports about the data that the request has copied
+    backs_up_updates: bool = False  # a service has `update: {backup: true}`
+    backups: dict[str, str] = {}  # by service: the ID of the backup that the request has made before its revision
     verdict: Verdict | None = None  # the worst of its services; null: the server is of an earlier release
 
 

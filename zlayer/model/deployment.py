@@ -559,6 +559,7 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
     healthy_deadline_s: float = 300.0
     auto_rollback: bool = True
     canary: Canary | None = None
+    backup: bool = False  # back up the service's data and the deployment's databases before its image changes
 
     @property
     def start_wait_s(self) -> float:

@@ -80,6 +80,7 @@ class RevisionView(msgspec.Struct, frozen=True, kw_only=True):
     fields: tuple[FieldChange, ...] = ()  # changes since the previous stored revision; for the first one, all fields
     restores: int | None = None  # the revision whose spec a roll-back or undo has brought back
     lost_images: tuple[str, ...] = ()  # services whose uploaded image no server has any more; an undo is refused
+    backups: dict[str, str] = {}  # by service: the ID of the backup that was made before this revision
 
 
 class ServiceVariables(msgspec.Struct, frozen=True, kw_only=True):

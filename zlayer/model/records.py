@@ -107,6 +107,10 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Hashes of a caller and what it has agreed to, the newest last. Each revision takes those of the one before
     consents: tuple[str, ...] = ()
     sites: dict[str, SiteCheck] = {}  # by service, whose rollout does not finish until its entry is removed
+    backups: dict[str, str] = {}  # by service: the ID of the backup that was made before this revision
+    releases: tuple[str, ...] = ()  # of a restart: the jobs that it runs
+    # The services and jobs whose program has started in the revision before this one, each with a time before that
+    started_before: dict[str, float] = {}
 
     @property
     def file(self) -> str:

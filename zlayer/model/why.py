@@ -5,6 +5,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.model.decision import Decision
+from zlayer.model.storage.updates import WayBack
 
 WhyState = Literal["ok", "note", "waits", "off", "wrong"]
 """Result of one check. ok: as expected. note: worth knowing, but no problem. waits: in progress. off: disabled by a
@@ -58,3 +59,4 @@ class WhyView(msgspec.Struct, frozen=True, kw_only=True):
     error_line: str = ""  # the line near the log's end that states an exception or a fatal error, without its time
     allocation: str = ""  # of the replica `log_of`, whose predecessors had the same name
     attempt: int = 0  # the crashed attempt that wrote the log; 0: the newest one
+    way_back: WayBack | None = None  # after an update that may have changed the deployment's data

@@ -657,6 +657,13 @@ UPDATE = Table(
             "with rolling.",
             default_text="none",
         ),
+        Field(
+            "backup",
+            Flag(),
+            "[Back up](migrations.md#a-backup-before-each-update) this service's volumes and all databases of the "
+            "deployment before a deploy or restart changes its image. If that fails, nothing is deployed. A restart "
+            "that takes a new image then also runs `release`.",
+        ),
     ),
 )
 

@@ -155,6 +155,8 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "PUT /api/v1/secrets/{name}",
         "DELETE /api/v1/secrets/{name}",
         "GET /api/v1/settings",
+        "GET /api/v1/deployments/{name}/update-backup",
+        "GET /api/v1/deployments/{name}/way-back",
         "GET /api/v1/repos",
         "POST /api/v1/repos",
         "POST /api/v1/repos/pasted",

@@ -24,7 +24,7 @@ services:
         - {id: tcp, uses: init.wait_tcp, with: {host: db, port: 5432}, retry: 1, timeout: 1m}
         - {id: http, uses: init.wait_http, with: {url: "http://db/", expect_status: 204}}
         - {id: run, uses: init.run, with: {command: [ls]}}
-    update: {canary: {weight: 5%, hold: 1m, max_error_ratio: 0.1, max_p99_ratio: 2, min_requests: 5}}
+    update: {canary: {weight: 5%, hold: 1m, max_error_ratio: 0.1, max_p99_ratio: 2, min_requests: 5}, backup: true}
     stop: {signal: SIGINT}
     placement: {node_selector: {disk: ssd}, max_per_node: 2, nodes: [a], near: [db]}
     labels: {a: b}

@@ -178,6 +178,7 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         check_image(request, service.image.name)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     warnings += await deps.data.continuous.warnings(deployment) if deps.data.continuous else ()
+    warnings += deps.data.update_backups.warnings(deployment) if deps.data.update_backups else ()
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
 
 

@@ -27,7 +27,6 @@ from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.deploy_checks import CheckedDeploy, check_deploy
 from zlayer.api.routes.image_digests import resolve_current_images
 from zlayer.api.routes.losses import (
-    check_restart,
     describe_as_warnings,
     may_be_refused,
     needs_upgrade,
@@ -36,10 +35,12 @@ from zlayer.api.routes.losses import (
 from zlayer.api.routes.major_upgrades import choose_restart_images, upgrade_data
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
+from zlayer.api.updates import NoBackup, back_up, restart_services
 from zlayer.config import ApiLimits
 from zlayer.control import AdmissionResult
 from zlayer.control.admission.senders import StaleSecretError
 from zlayer.data import Author
+from zlayer.data.updates.backups_core import asks_for_backups
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
 from zlayer.model.past_logs import MAX_SEARCH_CHARS
@@ -101,6 +102,7 @@ class DeploymentRoutes(Controller):
         request: Caller,
         strict_upgrades: FromQuery[bool] = False,
         delete_files: DeleteFiles = None,
+        no_backup: NoBackup = False,
     ) -> Response[DeploymentDetails]:
         """Deploy a file: 201 for a new revision, 200 if nothing changed.
 
@@ -118,6 +120,9 @@ class DeploymentRoutes(Controller):
         Other databases are upgraded on a copy of their files when the file names a newer version. If only the image's
         tag has moved, they keep their image unless the request confirms upgrades. `strict_upgrades` answers both cases
         with `upgrade-not-confirmed` instead.
+
+        If a service with `update: {backup: true}` gets another image, the answer comes after the backups, or is 409
+        with the code `update-backup`.
 
         `environment` deploys an entry of the file's `environments`; `preview` needs `branch`. `images_from` takes the
         digests that another environment runs; 409 if that is not ready, or has another commit or another `build`.
@@ -141,11 +146,20 @@ class DeploymentRoutes(Controller):
         author = Author(
             note=data.note, restores=None, by=caller_name(request), traceparent=request.headers.get("traceparent", "")
         )
-        if needs_upgrade(losses) or may_be_refused(losses):  # a file that is refused changes nothing
+        before = deps.admission.find_record(deployment.key)
+        if (
+            needs_upgrade(losses) or may_be_refused(losses) or asks_for_backups(deployment)
+        ):  # a file that is refused changes nothing
             await deps.admission.preview(deployment, if_revision=revision, submission=checked.submission)
         require_confirmation(
             losses, accepts_losses=data.accepts_losses, upgrades_data=data.upgrades_data, is_undo=False
         )
+        made = await back_up(deps, before, deployment, is_skipped=no_backup)
+        if made.ids and before is not None:
+            revision = before.revision  # the checks and the backups were made for that one
+            checked = msgspec.structs.replace(
+                checked, submission=msgspec.structs.replace(checked.submission, backups=made.ids)
+            )
         upgrades: tuple[str, ...] = ()
         if needs_upgrade(losses):
             upgrades = await upgrade_data(deps, deployment, author)
@@ -172,7 +186,8 @@ class DeploymentRoutes(Controller):
             await deps.certificates.repeat_failed_orders(sorted(hosts))
         details = msgspec.structs.replace(
             deps.deployments.get(admitted.record.spec.name),
-            warnings=checked.warnings + describe_as_warnings(losses) + copied.warnings,
+            warnings=checked.warnings + describe_as_warnings(losses) + copied.warnings + made.warnings,
+            backups=made.ids,
             is_changed=admitted.is_changed,
             upgrades=upgrades,
             taken=checked.promotion.summary,
@@ -267,21 +282,24 @@ class DeploymentRoutes(Controller):
         request: Caller,
         same_image: FromQuery[bool] = False,
         delete_files: DeleteFiles = None,
+        no_backup: NoBackup = False,
     ) -> DeploymentDetails:
         """Replace all replicas as an update would, by a new revision.
 
-        The images are looked up again in their registries, unless `same_image` is set.
+        The images are looked up again in their registries, unless `same_image` is set. A new image of a service with
+        `update: {backup: true}` is preceded by the backups and by its `release`.
         """
-        revision, spec = if_match(request), deps.deployments.record(name).spec
+        record = deps.deployments.record(name)
         digests, warnings = (
-            await resolve_current_images(spec, deps, limits.registry_timeout_s) if not same_image else ({}, ())
+            await resolve_current_images(record.spec, deps, limits.registry_timeout_s) if not same_image else ({}, ())
         )
-        author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-        digests, kept = await choose_restart_images(deps, spec, digests)
-        await check_restart(deps, spec, spec.services, digests, read_given_up(delete_files))
-        record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
-        log_write(request, "restart", record.spec.name, revision=record.revision)
-        return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings + kept)
+        digests, kept = await choose_restart_images(deps, record.spec, digests)
+        restarted = await restart_services(
+            request, deps, record, "", digests, given_up=read_given_up(delete_files), no_backup=no_backup
+        )
+        log_write(request, "restart", record.spec.name, revision=restarted.record.revision)
+        warnings += kept + restarted.warnings
+        return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings, backups=restarted.backups)
 
     @delete(
         "/{name:str}",

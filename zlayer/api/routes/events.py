@@ -13,6 +13,7 @@ from zlayer.api.deps import Deps, Limits, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.streams.history import read_cluster_history, read_deployment_history
 from zlayer.api.streams.logs import LogQuery, log_text
+from zlayer.api.updates import find_way_back
 from zlayer.base.redact import HIDDEN, hide_options
 from zlayer.config import ApiLimits
 from zlayer.control import find_error_line, with_cache_result
@@ -68,7 +69,11 @@ async def explain(
         view = with_cache_result(view, target, requests)
     lines = await _last_lines(view, deps, limits)
     view = msgspec.structs.replace(view, log=lines[-_LINES:], error_line=find_error_line(lines))
-    return hide_secrets(view, await _secret_values(view, deps))
+    view = hide_secrets(view, await _secret_values(view, deps))
+    deployment = view.target.partition("/")[0]
+    if deps.admission.find_record(deployment.lower()) is None:  # the target is a URL
+        return view
+    return msgspec.structs.replace(view, way_back=await find_way_back(deps, deployment))
 
 
 @get(

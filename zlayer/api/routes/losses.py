@@ -77,6 +77,12 @@ async def check_restart(
     _refuse_deleted_files(await _find_files_of_restart(deps, spec, names, given_up), is_stop=is_stop)
 
 
+async def list_files_of_restart(deps: ServerDeps, spec: Deployment, names: Collection[str]) -> dict[str, list[str]]:
+    """Return the paths for which `check_restart` would refuse, by service."""
+    risks = _list_risks(await _find_files_of_restart(deps, spec, names, ()))
+    return {risk.service: [remedy.files.path for remedy in risk.remedies] for risk in risks if risk.is_refused}
+
+
 async def check_new_secret(deps: ServerDeps, secret: str, given_up: Sequence[str] = ()) -> None:
     """Raise FilesNotKeptError if the revision for a secret's new value would delete data outside of volumes."""
     users = (user for view in await deps.secrets.list() if view.name == secret for user in view.used_by)

@@ -6,13 +6,14 @@ import msgspec
 from litestar import Request, post
 from litestar.params import JSONBody
 
-from zlayer.api.deps import Deps, Limits
+from zlayer.api.deps import Deps, Limits, ServerDeps
 from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.deploy_checks import check_deploy
 from zlayer.api.routes.losses import add_to_plan, is_upgrade
 from zlayer.model.api import DeployRequest
+from zlayer.model.deployment import Deployment
 from zlayer.model.plan import PlanView
 
 
@@ -42,10 +43,22 @@ async def make_plan(
     copied = await deps.data.seeds.describe(checked.spec, unbuilt=promotion.request.built)
     plan = msgspec.structs.replace(
         plan,
-        notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
+        notes=(
+            *taken,
+            *_describe_backups(deps, checked.spec),
+            *upgrades,
+            *(f"copies {report}" for report in copied.reports),
+            *plan.notes,
+        ),
         warnings=checked.warnings + copied.warnings,
         waits_for=copied.waits_for,
         unsent=checked.unsent,
         secrets=checked.secrets,
     )
     return add_to_plan(plan, losses)
+
+
+def _describe_backups(deps: ServerDeps, asked: Deployment) -> tuple[str, ...]:
+    before, backups = deps.admission.find_record(asked.key), deps.data.update_backups
+    names = backups.list_planned(before.spec, asked) if before is not None and backups is not None else ()
+    return (f"backs up {', '.join(names)} before an image changes",) if names else ()

@@ -15,6 +15,7 @@ from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import add_to_plan, describe_as_warnings, find_losses, needs_upgrade, require_confirmation
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
+from zlayer.api.updates import find_way_back
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.control.secrets.variables_core import describe_undone
 from zlayer.data import Author
@@ -23,6 +24,7 @@ from zlayer.model.api import DeploymentDetails
 from zlayer.model.deployment import Deployment
 from zlayer.model.plan import PlanView, RevisionView, RolloutRequest, UndoRequest
 from zlayer.model.records import RevisionRecord
+from zlayer.model.storage.updates import BackupProgress, WayBack
 
 Caller = Request[Any, Any, Any]
 TAGS = ("Deployments",)
@@ -176,6 +178,32 @@ async def promote_canary(
     return _respond(request, deps, "promote canary", name, services)
 
 
+@get(
+    "/api/v1/deployments/{name:str}/update-backup",
+    tags=TAGS,
+    responses=problems(404),
+    opt={"role": "reader", "scope": "name"},
+)
+async def get_update_backup(name: FromPath[str], deps: Deps) -> list[BackupProgress]:
+    """Read the progress of the backup for which a deploy or restart at this server waits. Empty: none waits."""
+    deps.deployments.record(name)
+    progress = deps.data.update_backups.find_progress(name) if deps.data.update_backups else None
+    return [] if progress is None else [progress]
+
+
+@get(
+    "/api/v1/deployments/{name:str}/way-back",
+    tags=TAGS,
+    responses=problems(404),
+    opt={"role": "reader", "scope": "name"},
+)
+async def get_way_back(name: FromPath[str], deps: Deps) -> list[WayBack]:
+    """Read the commands that return to the data from before a failed or undone update. Empty: there was none in the
+    last 7 days, or that data has been restored."""
+    way = await find_way_back(deps, name)
+    return [] if way is None else [way]
+
+
 def _respond(request: Caller, deps: ServerDeps, action: str, name: str, services: tuple[str, ...]) -> DeploymentDetails:
     details = deps.deployments.get(name)
     log_write(request, action, details.name, services=services, revision=details.revision)
@@ -203,4 +231,13 @@ async def _require_images(deps: ServerDeps, name: str, to: int) -> None:
         )
 
 
-ROLLOUT_ROUTES = (list_revisions, plan_undo, undo_revision, pause_rollout, resume_rollout, promote_canary)
+ROLLOUT_ROUTES = (
+    list_revisions,
+    plan_undo,
+    undo_revision,
+    pause_rollout,
+    resume_rollout,
+    promote_canary,
+    get_update_backup,
+    get_way_back,
+)

@@ -10,7 +10,7 @@ import msgspec
 from litestar import Controller, Request, Response, delete, get, post, put
 from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter
 
-from zlayer.api.auth.callers import caller_name, log_write
+from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps, container_ref
 from zlayer.api.given_up_files import DeleteFiles, read_given_up
 from zlayer.api.preconditions import if_match
@@ -20,6 +20,7 @@ from zlayer.api.routes.losses import check_restart
 from zlayer.api.routes.major_upgrades import choose_restart_images
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, while_connected
+from zlayer.api.updates import NoBackup, restart_services
 from zlayer.config import ApiLimits
 from zlayer.control import describe_replica
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, UnreachableError
@@ -137,25 +138,27 @@ class ServiceRoutes(Controller):
         request: Caller,
         same_image: FromQuery[bool] = False,
         delete_files: DeleteFiles = None,
+        no_backup: NoBackup = False,
     ) -> ServiceDetails:
         """Replace all replicas as an update would, by a new revision.
 
-        The image is looked up again in its registry, unless `same_image` is set.
+        The image is looked up again in its registry, unless `same_image` is set. With `update: {backup: true}`, a new
+        image is preceded by the backups and by its `release`, and all services of that image take it.
         """
-        revision, spec = if_match(request), deps.deployments.record(deployment).spec
+        record = deps.deployments.record(deployment)
+        spec = record.spec
         digests: Mapping[str, str] = {}
         warnings: tuple[str, ...] = ()
         if service in spec.services and not same_image:
             alone = msgspec.structs.replace(spec, services={service: spec.services[service]})
             digests, _ = await resolve_current_images(alone, deps, limits.registry_timeout_s)
             digests, warnings = await choose_restart_images(deps, alone, digests)
-        author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-        digest = digests.get(service, "")
-        await check_restart(deps, spec, (service,), digests, read_given_up(delete_files))
-        await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)
+        restarted = await restart_services(
+            request, deps, record, service, digests, given_up=read_given_up(delete_files), no_backup=no_backup
+        )
         details = deps.deployments.service(deployment, service)
         log_write(request, "restart", details.deployment, service=service, revision=details.revision)
-        return msgspec.structs.replace(details, warnings=warnings)
+        return msgspec.structs.replace(details, warnings=warnings + restarted.warnings, backups=restarted.backups)
 
     @post("/{service:str}/pause", status_code=200, responses=problems(400, 404, 409, 413, 415))
     async def pause_service(

@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from zlayer.cli.app.progress import continues_after_interrupt
+from zlayer.cli.app.update_backup import describe_backups, is_backup_skipped, show_backups
 from zlayer.cli.deleted_files import ask_on_refusal, list_given_up
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
@@ -60,20 +61,25 @@ class Consent:
         self._fields |= {loss.confirmed_by for loss in losses if loss.confirmed_by}
         self.revision = plan.revision
 
-    def deploy(self, request: DeployRequest) -> DeploymentDetails:
-        """Send the file, as `submit` does."""
+    def deploy(self, request: DeployRequest, deployment: str = "") -> DeploymentDetails:
+        """Send the file, as `submit` does. `deployment`: its name, if the progress of its backups is to be shown."""
 
         def send() -> DeploymentDetails:
             confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
-            return submit(
-                self._client,
-                confirmed,
-                if_revision=self.revision,
-                strict_upgrades=self._dialog.yes,
-                delete_files=list_given_up(),
-            )
+            with show_backups(self._client, deployment, self._dialog.say) if deployment else nullcontext():
+                return submit(
+                    self._client,
+                    confirmed,
+                    if_revision=self.revision,
+                    strict_upgrades=self._dialog.yes,
+                    delete_files=list_given_up(),
+                    no_backup=is_backup_skipped(),
+                )
 
-        return ask_on_refusal(lambda: self._send(send))
+        accepted = ask_on_refusal(lambda: self._send(send))
+        if accepted.backups:
+            self._dialog.say(describe_backups(accepted.backups))
+        return accepted
 
     def undo(self, deployment: str, to: int, if_revision: int | None) -> DeploymentDetails:
         """Deploy an earlier revision again."""

@@ -16,6 +16,8 @@ from zlayer.cli.app.consent import ALLOW_MACHINE, YES
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
 from zlayer.cli.app.plan import PLAN_FORMAT, show_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
+from zlayer.cli.app.update_backup import NO_BACKUP
+from zlayer.cli.app.way_back import with_way_back
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.deleted_files import DELETE_FILES
@@ -61,6 +63,7 @@ print_error_line = partial(click.echo, err=True)
 @YES
 @ALLOW_MACHINE
 @DELETE_FILES
+@NO_BACKUP
 def deploy(
     file: Path,
     environment: str,
@@ -132,7 +135,7 @@ def follow_deploy(
     Without `timeout_s`, waits until the node has decided that the revision failed.
     """
     started_at, name = time.monotonic(), accepted.name
-    with client.restarts.tolerate(timeout_s):
+    with with_way_back(client, name), client.restarts.tolerate(timeout_s):
         with continues_after_interrupt(name, f"zlayer status {name}"):
             announce = report.announce if report is not None else lambda _: ()
             watch_start = report.watch_start if report is not None else lambda _: None

@@ -1,16 +1,21 @@
 """`zlayer restart DEPLOYMENT[/SERVICE]`: replaces the containers of deployed services."""
 
 import time
+from contextlib import nullcontext
+from functools import partial
 
 import click
 
 from zlayer.cli.app.deploy import wait_for_revision
 from zlayer.cli.app.plan import short_digests
+from zlayer.cli.app.update_backup import NO_BACKUP, describe_backups, is_backup_skipped, show_backups
+from zlayer.cli.app.way_back import with_way_back
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION
-from zlayer.client.api_client import ApiClient, deployment_path, service_path
-from zlayer.client.deploy import wait_for_verdict
+from zlayer.cli.ship.dialog import ASKING
+from zlayer.client.api_client import REQUEST_TIMEOUT_S, ApiClient, deployment_path, service_path
+from zlayer.client.deploy import BACKUP_S, wait_for_verdict, with_backup_choice
 from zlayer.client.target import Target
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.plan import RevisionView
@@ -20,9 +25,32 @@ SAME_IMAGE = click.option(
 )
 
 
-def restart_action(*, same_image: bool) -> str:
-    """Return the last part of the API's path for a restart."""
-    return "/restart?same_image=true" if same_image else "/restart"
+def send_restart(
+    client: ApiClient, target: Target, *, same_image: bool, if_revision: int | None = None
+) -> tuple[str, int]:
+    """Restart a service or a deployment, and print its backups and warnings. Return the deployment's name, and the new
+    revision."""
+    action = with_backup_choice(
+        "/restart?same_image=true" if same_image else "/restart", is_skipped=is_backup_skipped()
+    )
+    may_wait = not same_image and client.get(deployment_path(target.deployment), DeploymentDetails).backs_up_updates
+
+    def send(path: str) -> ServiceDetails | DeploymentDetails:
+        post = partial(
+            client.send, "POST", path, {}, if_match=if_revision, timeout_s=BACKUP_S if may_wait else REQUEST_TIMEOUT_S
+        )
+        with show_backups(client, target.deployment, ASKING.say) if may_wait else nullcontext():
+            return post(ServiceDetails) if target.service else post(DeploymentDetails)
+
+    if target.service:
+        answer = send_guarded(service_path(target.deployment, target.service, action), send)
+    else:
+        answer = send_guarded(deployment_path(target.deployment, action), send)
+    if answer.backups:
+        ASKING.say(describe_backups(answer.backups))
+    for warning in answer.warnings:
+        ASKING.say(f"warning: {warning}")
+    return answer.deployment if isinstance(answer, ServiceDetails) else answer.name, answer.revision
 
 
 def print_changed_images(client: ApiClient, deployment: str, revision: int) -> None:
@@ -42,6 +70,7 @@ def print_changed_images(client: ApiClient, deployment: str, revision: int) -> N
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the new ones are ready.")
 @click.option("--timeout", type=DURATION, help="Exit 124 when not ready by then. [until it is ready or has failed]")
 @DELETE_FILES
+@NO_BACKUP
 def restart(service: Target, same_image: bool, if_revision: int | None, wait: bool, timeout: float | None) -> None:
     """Replace the replicas of a service, or of all services of a deployment, as an update would: by default no request
     is lost.
@@ -54,21 +83,12 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
       zlayer restart my-app --same-image
 
     A new image is the last one pushed under its name, else the registry's. Jobs and crons with the same image name
-    then use the new image, too.
+    then use the new image, too. With `update: {backup: true}`, so do all services, after a backup and the `release`.
     """
     client = connect()
-    if service.service:
-        path = service_path(service.deployment, service.service, restart_action(same_image=same_image))
-        restarted = send_guarded(path, lambda to: client.send("POST", to, {}, ServiceDetails, if_match=if_revision))
-        deployment, revision, warnings = restarted.deployment, restarted.revision, restarted.warnings
-        name = f"{restarted.deployment}/{restarted.name}"
-    else:
-        path = deployment_path(service.deployment, restart_action(same_image=same_image))
-        accepted = send_guarded(path, lambda to: client.send("POST", to, {}, DeploymentDetails, if_match=if_revision))
-        deployment, revision, name, warnings = accepted.name, accepted.revision, accepted.name, accepted.warnings
-    for warning in warnings:
-        click.echo(f"warning: {warning}", err=True)
-    with client.restarts.tolerate(timeout):
+    deployment, revision = send_restart(client, service, same_image=same_image, if_revision=if_revision)
+    name = f"{deployment}/{service.service}" if service.service else deployment
+    with with_way_back(client, deployment), client.restarts.tolerate(timeout):
         print_changed_images(client, deployment, revision)
         if wait:
             started_at = time.monotonic()

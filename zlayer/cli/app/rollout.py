@@ -10,18 +10,21 @@ from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
-from zlayer.cli.app.restart import SAME_IMAGE, print_changed_images, restart_action
+from zlayer.cli.app.restart import SAME_IMAGE, print_changed_images, send_restart
+from zlayer.cli.app.update_backup import NO_BACKUP
+from zlayer.cli.app.way_back import print_way_back
 from zlayer.cli.connection import connect, read_response
-from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
+from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION, KUBECTL_KINDS, SERVICE
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.client.api_client import deployment_path, service_path
+from zlayer.client.api_client import deployment_path
 from zlayer.client.deploy import describe_restored, wait_for_verdict
+from zlayer.client.target import Target
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
-from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
+from zlayer.model.api import DeploymentDetails, DeploymentProgress
 from zlayer.model.plan import FieldChange, RevisionView, RolloutRequest
 
 MAX_CHANGES = 3  # changes of a revision that the table of `history` shows
@@ -207,10 +210,12 @@ def undo(
         click.echo(f"{accepted.name} is the same as revision {to} already, at revision {accepted.revision}", err=True)
     elif not wait:
         click.echo(f"{accepted.name} goes back to revision {accepted.restores}, as revision {accepted.revision}")
+        print_way_back(client, accepted.name)
         return
     else:
         click.echo(f"{accepted.name} goes back to revision {accepted.restores}", err=True)
     follow_deploy(client, accepted, timeout_s=timeout)
+    print_way_back(client, accepted.name)
 
 
 @rollout.command()
@@ -219,6 +224,7 @@ def undo(
 @WAIT
 @TIMEOUT
 @DELETE_FILES
+@NO_BACKUP
 def restart(target: str, same_image: bool, wait: bool, timeout: float | None) -> None:
     """Replace the replicas of a service, or of each service, as an update would: by default no request is lost.
 
@@ -230,14 +236,9 @@ def restart(target: str, same_image: bool, wait: bool, timeout: float | None) ->
       zlayer rollout restart shop/web
     """
     client = connect()
-    if "/" in target:
-        service = SERVICE.convert(target, None, click.get_current_context())
-        path = service_path(service.deployment, service.service, restart_action(same_image=same_image))
-        send_guarded(path, lambda to: client.send("POST", to, {}, ServiceDetails))
-        accepted = client.get(deployment_path(service.deployment), DeploymentDetails)
-    else:
-        path = deployment_path(target, restart_action(same_image=same_image))
-        accepted = send_guarded(path, lambda to: client.send("POST", to, {}, DeploymentDetails))
+    restarted = SERVICE.convert(target, None, click.get_current_context()) if "/" in target else Target(target)
+    deployment, _ = send_restart(client, restarted, same_image=same_image)
+    accepted = client.get(deployment_path(deployment), DeploymentDetails)
     print_changed_images(client, accepted.name, accepted.revision)
     if wait:
         follow_deploy(client, accepted, timeout_s=timeout)

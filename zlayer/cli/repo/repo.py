@@ -7,6 +7,7 @@ import click
 
 from zlayer.base.files import decode_text, write_atomically
 from zlayer.cli.app.consent import ALLOW_MACHINE, LEAVE_VOLUME, YES
+from zlayer.cli.app.update_backup import NO_BACKUP, is_backup_skipped
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES, list_given_up
@@ -144,6 +145,7 @@ def logs(name: str, follow: bool) -> None:
 @ALLOW_MACHINE
 @LEAVE_VOLUME
 @DELETE_FILES
+@NO_BACKUP
 def deploy(name: str, env_file: Path | None, yes: bool, allow_machine: bool, left_volumes: tuple[str, ...]) -> int:
     """Show the plan for the head of the branch, ask, and deploy it with your rights. Exits as `zlayer ship` does.
 
@@ -223,6 +225,7 @@ def _collect_options(left_volumes: tuple[str, ...], *, yes: bool, allows_machine
         allows_machine=allows_machine,
         leave_volumes=left_volumes,
         delete_files=tuple(list_given_up()),
+        no_backup=is_backup_skipped(),
         can_answer=_has_terminal(),
     )
 

@@ -27,6 +27,7 @@ from zlayer.cli.ship.plan_summary import describe_changes, name_secrets
 from zlayer.cli.ship.reading import read_file
 from zlayer.cli.ship.repository import find_outside, find_root
 from zlayer.client.api_client import ApiClient, deployment_path
+from zlayer.client.deploy import may_back_up
 from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails, DeployRequest
 from zlayer.model.deployment import Deployment
@@ -146,7 +147,7 @@ class Delivery:
             for seed in request_plan(self._client, request).waits_for if request.branch else ():
                 self._dialog.say(f"waiting   for {seed}")
             with print_mistakes(request, is_quiet=self._dialog.is_quiet):
-                accepted = consent.deploy(request)
+                accepted = consent.deploy(request, self._name_backed_up(request))
         if request.secrets:
             self._dialog.say(f"stored    secrets {', '.join(request.secrets)}")
         warnings = tuple(warning for warning in accepted.warnings if warning not in printed)
@@ -167,6 +168,11 @@ class Delivery:
             raise
         self._add_givers(plan)
         return replace(self._request, built={**self._request.built, **built})
+
+    def _name_backed_up(self, request: DeployRequest) -> str:
+        """Return the deployment's name if the request may wait for backups that the user should see; else ""."""
+        spec = self.source.parsed.deployment if may_back_up(request) and not self._dialog.is_quiet else None
+        return spec.name if spec is not None and any(one.update.backup for one in spec.services.values()) else ""
 
     def _choose_secrets(self, source: Source) -> tuple[Source, Mapping[str, str]]:
         """Return the file to deploy and the secrets to store. The file has the passwords themselves if the caller may

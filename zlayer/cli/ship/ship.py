@@ -16,6 +16,7 @@ from zlayer.base.files import write_atomically
 from zlayer.cli.app.consent import ALLOW_MACHINE, LEAVE_VOLUME, YES
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import show_plan
+from zlayer.cli.app.update_backup import NO_BACKUP
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.output import printable
@@ -102,6 +103,7 @@ class _ShipCommand(click.Command):
 @YES
 @ALLOW_MACHINE
 @DELETE_FILES
+@NO_BACKUP
 def ship(
     file: Path | None,
     environment: str,

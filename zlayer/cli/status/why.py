@@ -2,6 +2,7 @@
 
 import click
 
+from zlayer.cli.app.way_back import list_lines
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import format_table, output_option, print_for_programs, printable, slashed_name
 from zlayer.cli.parameters import DURATION
@@ -72,3 +73,5 @@ def _print_page(page: WhyView) -> None:
         )
         for line in page.log:
             click.echo(printable(f"  {line}"))
+    if page.way_back is not None:
+        click.echo("\n".join(map(printable, ("", *list_lines(page.way_back)))), err=True)

@@ -37,7 +37,7 @@ from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
-from zlayer.control.admission.revisions import AdmissionResult
+from zlayer.control.admission.revisions import AdmissionResult, Restart
 from zlayer.control.admission.senders import (
     Submission,
     find_left_sources,
@@ -279,10 +279,8 @@ class Admission:
         Raises NotFoundError, InvalidError (a job has runs, not replicas), ConflictError (the deployment is being
         deleted).
         """
-        return await self._change(
-            f"deployment {deployment}",
-            lambda stored: revisions.restart_service(stored, deployment, service, digest, if_revision, by, traceparent),
-        )
+        restart = Restart(service=service, digests={service: digest})
+        return await self.restart_services(deployment, restart, if_revision=if_revision, by=by, traceparent=traceparent)
 
     async def restart_all(
         self,
@@ -294,9 +292,16 @@ class Admission:
         traceparent: str = "",
     ) -> DeploymentRecord:
         """Replace all replicas of all services of a deployment, by one new revision. `digests`: by service."""
+        restart = Restart(digests=digests)
+        return await self.restart_services(deployment, restart, if_revision=if_revision, by=by, traceparent=traceparent)
+
+    async def restart_services(
+        self, deployment: str, restart: Restart, *, if_revision: int | None = None, by: str = "", traceparent: str = ""
+    ) -> DeploymentRecord:
+        """Like `restart` and `restart_all`, with jobs to run and backups to record."""
         return await self._change(
             f"deployment {deployment}",
-            lambda stored: revisions.restart_all_services(stored, deployment, digests, if_revision, by, traceparent),
+            lambda stored: revisions.restart_services(stored, deployment, restart, if_revision, by, traceparent),
         )
 
     async def undo(

@@ -138,7 +138,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "OnInitFailure": "action",
         "OnPanic": "action max_restarts",
         "Job": "retries timeout_s parallelism keep on_deploy",
-        "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
+        "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary backup",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
         "Volume": "name tmpfs target size_bytes mode owner backup source image digest subpath shared",

@@ -34,6 +34,7 @@ from zlayer.control.admission.senders import (
     write_staged,
 )
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
+from zlayer.control.rollout.attempts_core import list_started
 from zlayer.control.rollout.deployment_core import before_current, newly_good, why_no_undo
 from zlayer.control.rollout.site_checks import plan_checks
 from zlayer.control.secrets.secrets_core import (
@@ -72,7 +73,9 @@ from zlayer.store import (
     Compare,
     Operation,
     find_written,
+    replica_views,
     revision_key,
+    run_views,
     service_key,
     unchanged,
     views_of,
@@ -90,6 +93,15 @@ class AdmissionResult(msgspec.Struct, frozen=True, kw_only=True):
     record: DeploymentRecord
     is_changed: bool
     removed: tuple[str, ...] = ()  # services that the spec no longer has
+
+
+class Restart(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to replace containers."""
+
+    service: str = ""  # empty: all
+    digests: Mapping[str, str] = {}  # the images' current ones, by service; those of other services restart them, too
+    releases: tuple[str, ...] = ()  # see `RevisionRecord`, as for the next one
+    backups: Mapping[str, str] = {}
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
@@ -256,53 +268,13 @@ def accept_proposal(
     )
 
 
-def restart_service(
-    stored: StoredState,
-    deployment: str,
-    service: str,
-    digest: str,
-    if_revision: int | None,
-    by: str,
-    traceparent: str = "",
+def restart_services(
+    stored: StoredState, deployment: str, restart: Restart, if_revision: int | None, by: str, traceparent: str = ""
 ) -> Change[DeploymentRecord]:
-    """Create a revision with the same spec and new containers. `digest`: the image's current one; empty: keep the old
-    one. Raises NotFoundError, InvalidError, ConflictError."""
+    """Create a revision with the same spec and new containers. Raises NotFoundError, InvalidError, ConflictError."""
     record = stored.deployment(deployment, if_revision).value
-    current = require_service(record, service)
-    if current.rtype != "service":
-        subject = f"{record.spec.name}.{service} is a {current.rtype}"
-        raise InvalidError(subject, why="it has runs, not replicas", fix="restart a service")
-    job_digests = {
-        name: digest
-        for name, other in record.spec.services.items()
-        if has_runs(other) and other.image.name == current.image.name
-    }
-    return _restart_services(stored, record, {service: digest, **job_digests}, service, by, traceparent)
-
-
-def restart_all_services(
-    stored: StoredState,
-    deployment: str,
-    digests: Mapping[str, str],
-    if_revision: int | None,
-    by: str,
-    traceparent: str = "",
-) -> Change[DeploymentRecord]:
-    """Restart all services by one revision. `digests`: the images' current ones, by service. Raises what
-    `restart_service` raises."""
-    record = stored.deployment(deployment, if_revision).value
-    all_digests = {name: digests.get(name, "") for name in record.spec.services}
-    if all(has_runs(service) for service in record.spec.services.values()):
-        raise InvalidError(f"{record.spec.name} has no services", why="its jobs have runs", fix="zlayer job run")
-    return _restart_services(stored, record, all_digests, "all services", by, traceparent)
-
-
-def _restart_services(
-    stored: StoredState, record: DeploymentRecord, digests: Mapping[str, str], subject: str, by: str, traceparent: str
-) -> Change[DeploymentRecord]:
-    """`digests` may name jobs: their next runs use the new image, but no run starts now."""
     services = dict(record.spec.services)
-    for name, digest in digests.items():
+    for name, digest in _list_restarted(record, restart).items():
         service = services[name]
         image = service.image
         if digest not in ("", image.digest):
@@ -314,10 +286,35 @@ def _restart_services(
     record_after = planned.record
     if record_after is None:
         raise AssertionError("one more restart is a change")
-    planned = msgspec.structs.replace(planned, scales={})
-    text = f"restart of {subject} by an operator"
-    trace = _trace_of(stored, record_after, traceparent)
-    return _revision_change(stored, spec, planned, record_after, text, by=by, why=f"restart of {subject}", trace=trace)
+    why = f"restart of {restart.service or 'all services'}"
+    return _revision_change(
+        stored,
+        spec,
+        msgspec.structs.replace(planned, scales={}),
+        record_after,
+        f"{why} by an operator",
+        by=by,
+        why=why,
+        trace=_trace_of(stored, record_after, traceparent),
+        submission=Submission(backups=restart.backups, releases=restart.releases),
+    )
+
+
+def _list_restarted(record: DeploymentRecord, restart: Restart) -> dict[str, str]:
+    """Return the digest of each service that restarts, and of each job whose next runs use the new image."""
+    services = record.spec.services
+    if not restart.service:
+        if all(map(has_runs, services.values())):
+            raise InvalidError(f"{record.spec.name} has no services", why="its jobs have runs", fix="zlayer job run")
+        return {name: restart.digests.get(name, "") for name in services}
+    current = require_service(record, restart.service)
+    if current.rtype != "service":
+        subject = f"{record.spec.name}.{current.name} is a {current.rtype}"
+        raise InvalidError(subject, why="it has runs, not replicas", fix="restart a service")
+    digest = restart.digests.get(current.name, "")
+    jobs = {name: digest for name, one in services.items() if has_runs(one) and one.image.name == current.image.name}
+    others = {name: one for name, one in restart.digests.items() if name in services}
+    return {current.name: digest, **jobs, **others}
 
 
 def renew_secret(stored: StoredState, deployment: str, name: str, version: int) -> Change[bool]:
@@ -533,6 +530,17 @@ def _failed_jobs(stored: StoredState, spec: Deployment) -> list[Compare | Operat
     return parts
 
 
+def _list_started(stored: StoredState, key: str) -> dict[str, float]:
+    """Return `list_started` of the current revision, whose allocations are removed soon after the next one."""
+    record = stored.find(stored.tables.deployments, key).value
+    if record is None:
+        return {}
+    replicas, runs = replica_views(stored.cache, stored.tables), run_views(stored.cache, stored.tables)
+    keys = [service_key(key, name) for name in record.spec.services]
+    views = (view for one in keys for view in (*replicas.get(one, ()), *runs.get(one, ())))
+    return list_started(record.revision, record.spec, views)
+
+
 def _mark_replaced_good(stored: StoredState, key: str) -> Sequence[Compare | Operation]:
     """Return what marks the current revision as good before another one replaces it. If its last services finish in
     the same turn, clients see it ready a moment before the rollout controller marks it."""
@@ -588,6 +596,9 @@ def _revision_change(
             sender=sender,
             consents=add_consents(find_revision(stored, key, record.revision - 1).value, submission.consents),
             sites={} if submission.answered is None else plan_checks(tables, stored.cache, spec, submission.answered),
+            backups=dict(submission.backups),
+            releases=submission.releases,
+            started_before=_list_started(stored, key),
         )
         writes.append(tables.deployments.op_put(key, record))
         writes.append(tables.revisions.op_put(revision_key(key, record.revision), revision))

@@ -2,7 +2,7 @@
 
 It does when a user deployed, and the job itself changed, or a service that waits for its completion. Restarts, new
 versions of secrets, undo and roll-backs create revisions too, but start no runs: a migration must not run again for
-them.
+them. The exception is a restart that names its `releases`.
 """
 
 from collections.abc import Mapping
@@ -25,7 +25,9 @@ def trigger_of(job: str, last: int, current: int, revisions: Mapping[int, Revisi
             continue
         if after.restores is not None or after.rolled_back_from is not None:
             verdict = "restored"
-        elif after.why == DEPLOYED and _needs_run(job, before.spec if before is not None else None, after.spec):
+        elif job in after.releases or (
+            after.why == DEPLOYED and _needs_run(job, before.spec if before is not None else None, after.spec)
+        ):
             verdict = "run"
     return verdict
 

@@ -7,6 +7,7 @@ import msgspec
 
 from zlayer.config import RolloutLimits
 from zlayer.control.replicas.deploy_order_core import is_same_image
+from zlayer.control.rollout.attempts_core import list_needed_revisions
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Deployment, Stop
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord
@@ -41,6 +42,8 @@ def upkeep(
     used.add(max((number for number, revision in revisions.items() if revision.good), default=0))
     used.add(max((number for number, revision in revisions.items() if has_worked(revision)), default=0))
     used |= {rollout.data_revision for rollout in rollouts.values()}
+    if len(revisions) > limits.keep_revisions:
+        used |= list_needed_revisions(revisions)
     newest = sorted(revisions, reverse=True)[: limits.keep_revisions]
     prune = [number for number in revisions if number not in newest and number not in used]
     marked = newly_good(record, revisions, rollouts)

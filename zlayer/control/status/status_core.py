@@ -106,6 +106,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         rolled_back_from=record.rolled_back_from,
         restores=record.restores,
         continues=record.continues,
+        backs_up_updates=any(service.update.backup for service in record.spec.services.values()),
         rolled_back_because=record.rolled_back_because,
         newer_services=observed.newer_services,
         message=message,
@@ -273,6 +274,7 @@ def describe_revisions(record: DeploymentRecord, kept: Sequence[RevisionRecord])
             failing_services=revision.failing_services,
             fields=differences(earlier, revision.spec),
             restores=revision.restores,
+            backups=revision.backups,
         )
         for earlier, revision in zip(before, kept, strict=False)
     ]

@@ -215,24 +215,29 @@ class DataBackups:
             return exc
         return None
 
-    async def create(self, deployment: str, service: str, target: str = "") -> DataBackup:
+    async def create(self, deployment: str, service: str, target: str = "", *, keep_s: float = 0.0) -> DataBackup:
         """Back up a service now. Continues when the caller is cancelled, because its client may have disconnected.
 
-        Raises NotFoundError, ConflictError, DataBackupError, UnreachableError.
+        `keep_s`: how long it stays at least. Raises NotFoundError, ConflictError, DataBackupError, UnreachableError.
         """
         task = asyncio.create_task(
-            self.make(deployment, service, target, is_scheduled=False), name=f"backup {deployment}/{service}"
+            self.make(deployment, service, target, is_scheduled=False, keep_s=keep_s),
+            name=f"backup {deployment}/{service}",
         )
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return await asyncio.shield(task)
 
-    async def make(self, deployment: str, service: str, target: str = "", *, is_scheduled: bool = True) -> DataBackup:
+    async def make(
+        self, deployment: str, service: str, target: str = "", *, is_scheduled: bool = True, keep_s: float = 0.0
+    ) -> DataBackup:
         """Like `create`, but a cancellation stops the backup. A failure counts for the schedule only if
         `is_scheduled`."""
         started_at, (first, *others) = self._clock.now(), self.targets_of(deployment, service)
         try:
-            backup = await self._make_in_turn(deployment, service, target or first, is_scheduled=is_scheduled)
+            backup = await self._make_in_turn(
+                deployment, service, target or first, is_scheduled=is_scheduled, keep_s=keep_s
+            )
         except ZlayerError as exc:
             if is_own_removal(exc):
                 raise
@@ -287,11 +292,13 @@ class DataBackups:
         holdings = self.holdings(deployment, service).without_moments()
         return [name for name in self.targets_of(deployment, service) if is_due(holdings.at_targets([name]), plan.line)]
 
-    async def _make_in_turn(self, deployment: str, service: str, target: str, *, is_scheduled: bool) -> DataBackup:
+    async def _make_in_turn(
+        self, deployment: str, service: str, target: str, *, is_scheduled: bool, keep_s: float = 0.0
+    ) -> DataBackup:
         """Make a backup when the service's previous one has ended, and copy the cluster's state to its target."""
         try:
             async with self._turns.setdefault(service_key(deployment, service), asyncio.Lock()):
-                backup = await self._make(deployment, service, target, is_scheduled=is_scheduled)
+                backup = await self._make(deployment, service, target, is_scheduled=is_scheduled, keep_s=keep_s)
             await self.copy_state(backup.target)
         except ZlayerError as exc:
             log.error("data not backed up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
@@ -309,7 +316,9 @@ class DataBackups:
         """Return the dump whose failed proof makes zlayer copy the files of this backup's service instead."""
         return find_failed_dump(self._stored(backup.deployment, backup.service), backup.definition)
 
-    async def _make(self, deployment: str, service: str, target: str, *, is_scheduled: bool) -> DataBackup:
+    async def _make(
+        self, deployment: str, service: str, target: str, *, is_scheduled: bool, keep_s: float
+    ) -> DataBackup:
         self._check_service(deployment, service)
         if is_waiting(self._cache, self._tables, deployment, service):
             raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")
@@ -341,6 +350,7 @@ class DataBackups:
             node=places[0].node,
             stamp=Stamp.read(repository.tags),
             is_initial=is_scheduled and plan is not None and is_initial(holdings, plan.line),
+            kept_until=now + keep_s if keep_s else 0.0,
         )
         for place in places:
             done = await self._save(place, repository, done, has_more=place is not places[-1])

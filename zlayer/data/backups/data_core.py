@@ -426,13 +426,14 @@ def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> 
 
 def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float) -> Sequence[DataBackup]:
     """Return the backups of one service to remove. The newest one, the newest proven one, and all of the last 24
-    hours are never removed. The last backup of a volume that the service no longer mounts stays for the longest period
-    of `keep`: no later backup replaces it, but the service's other data in it must expire some day."""
+    hours are never removed, nor one from before a recent update. The last backup of a volume that the service no longer
+    mounts stays for the longest period of `keep`: no later backup replaces it, but the service's other data in it must
+    expire some day."""
     newest_first = sort_backups(backups, now)
     proven = [backup for backup in newest_first if backup.proof is not None and not backup.proof.problem]
     healthy = [backup for backup in proven if backup.proof is not None and backup.proof.is_healthy]
     newest = {backup.id for backup in (*newest_first[:1], *proven[:1], *healthy[:1])}
-    kept = {backup.id for backup in newest_first if backup.made_at > now - DAY_S}
+    kept = {backup.id for backup in newest_first if backup.made_at > now - DAY_S or backup.is_kept(now)}
     for count, period in ((keep.daily, "%Y-%j"), (keep.weekly, "%G-%V"), (keep.monthly, "%Y-%m")):
         kept |= _newest_of_periods(newest_first, count, period)
     longest_s = max(keep.daily, 7 * keep.weekly, 31 * keep.monthly) * DAY_S

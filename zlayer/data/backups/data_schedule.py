@@ -58,6 +58,7 @@ class DataSchedule:
             tables.deployments, tables.scale, tables.data_targets, tables.data_plans, tables.volumes
         )
         self._next_test: dict[ServiceKey, float] = {}  # monotonic; after a test that ended without a result
+        self._next_expiry_at = 0.0  # of the backups that no schedule removes
 
     async def turn(self) -> None:
         """One turn of the leader's loop: wait until backups are due, then make them."""
@@ -76,6 +77,7 @@ class DataSchedule:
         untested -= {key for key in untested if time.monotonic() < self._next_test.get(key, 0.0)}
         untested -= {key for key in untested if self._backups.places.find_switch(*key)}
         if not due and not untested:
+            await self._expire_unscheduled(policies.keys(), now)
             # A service that is due but still starts may be ready at any time
             waits = [MAX_WAIT_S, *(max(at - now, START_S) for at in due_at.values()), *(START_S for _ in changed)]
             await self._changed.wait(timeout_s=min(waits))
@@ -229,7 +231,20 @@ class DataSchedule:
             for target in self._backups.targets_of(deployment, service):
                 await self._backups.make(deployment, service, target)
 
-    async def _remove_expired(self, key: ServiceKey, target: str, policy: BackupPolicy) -> None:
+    async def _expire_unscheduled(self, scheduled: Set[ServiceKey], now: float) -> None:
+        """Thin out the backups before updates of services without a schedule. Those that a user has made stay."""
+        if now < self._next_expiry_at <= now + MAX_WAIT_S:
+            return
+        self._next_expiry_at = now + MAX_WAIT_S
+        backups = self._cache.snapshot(self._tables.data_backups).items()
+        places = {(key[:2], record.value.target) for key, record in backups if record.value.kept_until}
+        for key, target in sorted(places):
+            if key not in scheduled and self._backups.places.find_service(*key) is not None:
+                await self._remove_expired(key, target, BackupPolicy(), only_of_updates=True)
+
+    async def _remove_expired(
+        self, key: ServiceKey, target: str, policy: BackupPolicy, *, only_of_updates: bool = False
+    ) -> None:
         backups = [
             record.value
             for stored, record in self._cache.snapshot(self._tables.data_backups).items()
@@ -239,6 +254,8 @@ class DataSchedule:
         expired = [backup for backup in backups if backup.is_expired]
         now, lineage = self._clock.now(), self._backups.targets.lineage
         expired += lineage.select_removable(expired_backups(present, policy.keep, now), present, now)
+        if only_of_updates:
+            expired = [backup for backup in expired if backup.kept_until]
         if expired:
             try:
                 await self._backups.remove(expired, waits=False)  # all later backups would wait, too

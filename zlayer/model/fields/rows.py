@@ -348,6 +348,7 @@ ROWS: Mapping[str, Mapping[str, Row]] = {  # by record and field
         "healthy_deadline_s": Row("live"),
         "auto_rollback": Row("live"),
         "canary": Row("live"),
+        "backup": Row("live", 7),
     },
     "Canary": {
         "weight_percent": Row("live"),

@@ -46,6 +46,7 @@ class ShipOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     allows_machine: bool = False
     leave_volumes: tuple[str, ...] = ()
     delete_files: tuple[str, ...] = ()
+    no_backup: bool = False
     can_answer: bool = False  # the caller answers questions. False: the run behaves as `ship` in a script
 
 

@@ -196,11 +196,16 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0  # of Redis, without those that expire; 0: none, or not counted
     stamp: Stamp | None = None
     is_initial: bool = False  # made only because the service had got other data, before its schedule asked for one
+    kept_until: float = 0.0  # Unix seconds: no `keep` removes it earlier
 
     @property
     def at(self) -> float:
         """`made_at`, as other stored data names it."""
         return self.made_at
+
+    def is_kept(self, now: float) -> bool:
+        """Return whether the backup must stay. A day is added, since its update follows it, and may take hours."""
+        return self.kept_until > 0 and now < self.kept_until + 86400.0
 
     @property
     def read_bytes(self) -> int:

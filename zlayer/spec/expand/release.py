@@ -29,7 +29,8 @@ RELEASE_FIELD = Field(
     CommandLine(),
     "A command that runs once before new replicas start, such as a migration. If it fails, the old replicas keep "
     "serving. It becomes the job SERVICE-release, with the service's image, `env`, `files`, `user`, `network` and "
-    "`depends`, but without its volumes, and replaces `command.args` there. Restarts and roll-backs do not run it. "
+    "`depends`, but without its volumes, and replaces `command.args` there. Roll-backs do not run it, and "
+    "restarts only with `update.backup`. "
     "Services and crons with the same image wait for the job, too; others can by `depends`. The job waits for the "
     "services with data that the deploy replaces.",
     default_text="none",

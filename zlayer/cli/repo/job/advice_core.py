@@ -11,12 +11,14 @@ from zlayer.errors import (
     LossNotConfirmedError,
     PreconditionFailedError,
     SpecError,
+    UpdateBackupError,
     UpgradeNotConfirmedError,
 )
 
 # Only a person's run gets past these
 NEEDS_PERSON = tuple(
-    error.code for error in (ForbiddenError, LossNotConfirmedError, UpgradeNotConfirmedError, FilesNotKeptError)
+    error.code
+    for error in (ForbiddenError, LossNotConfirmedError, UpgradeNotConfirmedError, FilesNotKeptError, UpdateBackupError)
 )
 ENV_FILE_NOT_KEPT = "Give --env-file again: the server has not kept that file"
 _NEEDS_EDIT = (InvalidError.code, SpecError.code, BuildFailedError.code, FilesNotKeptError.code)
@@ -41,6 +43,8 @@ def adapt_fix(fix: str, code: str, name: str, kept: tuple[str, ...], *, is_push:
         return f"zlayer repo files {name}, which writes {', '.join(kept)} into your checkout; {fix}; commit, and push"
     if code == ConflictError.code and is_local:
         return f"{fix}. To give the server a .env: {deploy} --env-file FILE"
+    if is_push and code == UpdateBackupError.code:
+        return f"repair the backup, and type: {deploy}. To go on without one: {deploy} --no-backup"
     if is_push and code in NEEDS_PERSON:
         return deploy
     return fix

@@ -153,7 +153,9 @@ class _ShipRun:
             self._state = "waiting"
         what, why = (self._rewrite(text)[:_MAX_TEXT_CHARS] for text in (error.what, error.why))
         self._trouble = Trouble(what=what, why=why)
-        return ZlayerError(error.what, where=error.where, why=error.why, fix=fix)
+        adapted = ZlayerError(error.what, where=error.where, why=error.why, fix=fix)
+        adapted.epilogue = error.epilogue
+        return adapted
 
     def _report_success(self) -> None:
         order, name = self._order, self._review.name
@@ -193,6 +195,8 @@ def _list_arguments(order: Order) -> list[str]:
         words.append("--yes")
     if options.allows_machine:
         words.append("--allow-machine")
+    if options.no_backup:
+        words.append("--no-backup")
     words += [f"--leave-volume={name}" for name in options.leave_volumes]
     words += [f"--delete-files={path}" for path in options.delete_files]
     return [*words, "--", order.file] if order.file else words
