@@ -353,7 +353,7 @@ def _failure(
         return DeployFailedError(f"{name} revision {revision} failed", why=why, fix=fix)
     replica = replica_to_check(state)
     if replica is not None:
-        # After an automatic rollback, an undo would go back one more version
+        # Long after an automatic rollback, an undo would go back one more version
         undo = (
             f"; to go back, unless it has been rolled back by then: zlayer rollout undo {name}" if revision > 1 else ""
         )

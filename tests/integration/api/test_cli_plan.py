@@ -82,6 +82,22 @@ async def test_deploy_asks_for_confirmation_before_it_deletes_something(tmp_path
         assert (done.code, "service web is removed" in done.err) == (0, True)
 
 
+async def test_an_undo_right_after_an_automatic_rollback_changes_nothing(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api:
+        for tag in ("v1", "v2", "v3"):
+            await api.deployed(shop(tag=tag))
+        failed = api.cache.snapshot(api.tables.deployments)["shop",]
+        assert await api.admission.roll_back(failed, api.deployments.history("shop")[1], "it crashed")
+        unfinished = msgspec.structs.replace(api.deployments.history("shop")[2], good=False)
+        await api.tables.revisions.put(("shop", "00000003"), unfinished)
+        await api.until(lambda: not api.deployments.history("shop")[2].good)
+        done = await api.zlayer("rollout", "undo", "shop")
+        assert (done.code, api.deployments.record("shop").revision) == (0, 4), done.err
+        advice = done.err.partition("one more version: zlayer ")[2].split()
+        assert (await api.zlayer(*advice)).code == 0
+        assert api.deployments.record("shop").spec.services["web"].image.name == "registry.test/web:v1"
+
+
 async def test_undo_restores_a_revision_and_the_history_shows_it(tmp_path: Path) -> None:
     async with serving(tmp_path) as api:
         await api.deployed(shop(tag="v1"))

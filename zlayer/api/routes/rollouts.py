@@ -17,6 +17,7 @@ from zlayer.api.routes.losses import add_to_plan, describe_as_warnings, find_los
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.api.updates import find_way_back
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
+from zlayer.control.changes import check_revision
 from zlayer.control.secrets.variables_core import describe_undone
 from zlayer.data import Author
 from zlayer.errors import ConflictError
@@ -82,7 +83,11 @@ async def undo_revision(
     service needs its data of that time, too: without `restores_data`, the answer is 409 `upgrade-not-confirmed`.
     Other `losses` of the plan may need `accepts_losses`: 409 `loss-not-confirmed`. `warnings` has the rest.
     409 also if no server has an uploaded image of that revision any more.
+
+    Without `to`, nothing changes for 10 minutes after a complete automatic rollback; `warnings` says so.
     """
+    if not data.to and deps.admission.was_just_rolled_back(name):
+        return _skip_undo(deps, name, if_match(request))
     author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
     revision, limits, to = if_match(request), CallerLimits(limits_of(request)), data.to
     await _require_images(deps, name, to)
@@ -108,6 +113,15 @@ async def undo_revision(
         + describe_undone(before, admitted.record.spec)
         + _describe_job_files(before, admitted.record.spec),
     )
+
+
+def _skip_undo(deps: ServerDeps, name: str, if_revision: int | None) -> DeploymentDetails:
+    record = deps.deployments.record(name)
+    check_revision(record, name, if_revision)
+    warning = f"revision {record.rolled_back_from} was just rolled back automatically, so nothing is changed"
+    if earlier := before_current(record, {one.revision: one for one in deps.deployments.history(name)}):
+        warning += f". To go back one more version: zlayer rollout undo {record.spec.name} --to {earlier.revision}"
+    return msgspec.structs.replace(deps.deployments.get(name), is_changed=False, warnings=(warning,))
 
 
 def _describe_job_files(before: Deployment, after: Deployment) -> tuple[str, ...]:

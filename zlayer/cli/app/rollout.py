@@ -200,12 +200,15 @@ def undo(
       zlayer rollout undo shop --to 3
 
     Without --to, it takes the last revision that was fully live and differs. It skips one whose answers failed its
-    deploy and did not recover.
+    deploy and did not recover. Within 10 minutes of a complete automatic rollback, it changes nothing.
     """
     client = connect()
     accepted = Consent(client, Dialog(yes)).undo(deployment, to or 0, if_revision)
     for warning in accepted.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
+    if not accepted.is_changed and to is None and accepted.rolled_back_from is not None:
+        print_way_back(client, accepted.name)
+        return
     if not accepted.is_changed:
         click.echo(f"{accepted.name} is the same as revision {to} already, at revision {accepted.revision}", err=True)
     elif not wait:

@@ -46,6 +46,7 @@ from zlayer.control.admission.senders import (
     read_context,
 )
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
+from zlayer.control.rollout.deployment_core import was_just_rolled_back
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.variable_state_core import VariableState
@@ -323,6 +324,11 @@ class Admission:
             f"deployment {deployment}",
             lambda stored: revisions.restore_revision(stored, deployment, to, if_revision, by, traceparent, limits),
         )
+
+    def was_just_rolled_back(self, deployment: str) -> bool:
+        """See `deployment_core.was_just_rolled_back`. Raises NotFoundError."""
+        stored = self._changes.read()
+        return was_just_rolled_back(stored.deployment(deployment).value, stored.now)
 
     def preview_undo(
         self, deployment: str, *, to: int = 0, if_revision: int | None = None, limits: CallerLimits = UNLIMITED

@@ -14,6 +14,7 @@ from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord
 from zlayer.model.workload import fingerprint
 
 FINISHED = ("done", "rolled-back")
+_JUST_NOW_S = 600.0
 
 
 class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,6 +121,12 @@ def before_current(record: DeploymentRecord, revisions: Mapping[int, RevisionRec
     working = filter(has_worked, revisions.values())
     different = [revision for revision in working if _without_restarts(revision.spec) != current]
     return max(different, key=lambda revision: revision.revision, default=None)
+
+
+def was_just_rolled_back(record: DeploymentRecord, now: float) -> bool:
+    """Return whether zlayer has just taken a whole revision back. An operator's undo then probably means that one."""
+    is_complete = record.rolled_back_reason is not None and not record.rolled_back_reason.kept
+    return record.rolled_back_from is not None and is_complete and now < record.updated_at + _JUST_NOW_S
 
 
 def why_no_undo(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> str:
