@@ -37,7 +37,7 @@ from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
-from zlayer.control.admission.revisions import AdmissionResult
+from zlayer.control.admission.revisions import AdmissionResult, Restart
 from zlayer.control.admission.senders import (
     Submission,
     find_left_sources,
@@ -46,6 +46,7 @@ from zlayer.control.admission.senders import (
     read_context,
 )
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
+from zlayer.control.rollout.deployment_core import was_just_rolled_back
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.variable_state_core import VariableState
@@ -279,10 +280,8 @@ class Admission:
         Raises NotFoundError, InvalidError (a job has runs, not replicas), ConflictError (the deployment is being
         deleted).
         """
-        return await self._change(
-            f"deployment {deployment}",
-            lambda stored: revisions.restart_service(stored, deployment, service, digest, if_revision, by, traceparent),
-        )
+        restart = Restart(service=service, digests={service: digest})
+        return await self.restart_services(deployment, restart, if_revision=if_revision, by=by, traceparent=traceparent)
 
     async def restart_all(
         self,
@@ -294,9 +293,16 @@ class Admission:
         traceparent: str = "",
     ) -> DeploymentRecord:
         """Replace all replicas of all services of a deployment, by one new revision. `digests`: by service."""
+        restart = Restart(digests=digests)
+        return await self.restart_services(deployment, restart, if_revision=if_revision, by=by, traceparent=traceparent)
+
+    async def restart_services(
+        self, deployment: str, restart: Restart, *, if_revision: int | None = None, by: str = "", traceparent: str = ""
+    ) -> DeploymentRecord:
+        """Like `restart` and `restart_all`, with jobs to run and backups to record."""
         return await self._change(
             f"deployment {deployment}",
-            lambda stored: revisions.restart_all_services(stored, deployment, digests, if_revision, by, traceparent),
+            lambda stored: revisions.restart_services(stored, deployment, restart, if_revision, by, traceparent),
         )
 
     async def undo(
@@ -318,6 +324,11 @@ class Admission:
             f"deployment {deployment}",
             lambda stored: revisions.restore_revision(stored, deployment, to, if_revision, by, traceparent, limits),
         )
+
+    def was_just_rolled_back(self, deployment: str) -> bool:
+        """See `deployment_core.was_just_rolled_back`. Raises NotFoundError."""
+        stored = self._changes.read()
+        return was_just_rolled_back(stored.deployment(deployment).value, stored.now)
 
     def preview_undo(
         self, deployment: str, *, to: int = 0, if_revision: int | None = None, limits: CallerLimits = UNLIMITED

@@ -7,12 +7,14 @@ import msgspec
 
 from zlayer.config import RolloutLimits
 from zlayer.control.replicas.deploy_order_core import is_same_image
+from zlayer.control.rollout.attempts_core import list_needed_revisions
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Deployment, Stop
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord
 from zlayer.model.workload import fingerprint
 
 FINISHED = ("done", "rolled-back")
+_JUST_NOW_S = 600.0
 
 
 class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,6 +43,8 @@ def upkeep(
     used.add(max((number for number, revision in revisions.items() if revision.good), default=0))
     used.add(max((number for number, revision in revisions.items() if has_worked(revision)), default=0))
     used |= {rollout.data_revision for rollout in rollouts.values()}
+    if len(revisions) > limits.keep_revisions:
+        used |= list_needed_revisions(revisions)
     newest = sorted(revisions, reverse=True)[: limits.keep_revisions]
     prune = [number for number in revisions if number not in newest and number not in used]
     marked = newly_good(record, revisions, rollouts)
@@ -117,6 +121,12 @@ def before_current(record: DeploymentRecord, revisions: Mapping[int, RevisionRec
     working = filter(has_worked, revisions.values())
     different = [revision for revision in working if _without_restarts(revision.spec) != current]
     return max(different, key=lambda revision: revision.revision, default=None)
+
+
+def was_just_rolled_back(record: DeploymentRecord, now: float) -> bool:
+    """Return whether zlayer has just taken a whole revision back. An operator's undo then probably means that one."""
+    is_complete = record.rolled_back_reason is not None and not record.rolled_back_reason.kept
+    return record.rolled_back_from is not None and is_complete and now < record.updated_at + _JUST_NOW_S
 
 
 def why_no_undo(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> str:

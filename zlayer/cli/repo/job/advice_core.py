@@ -11,13 +11,16 @@ from zlayer.errors import (
     LossNotConfirmedError,
     PreconditionFailedError,
     SpecError,
+    UpdateBackupError,
     UpgradeNotConfirmedError,
 )
 
 # Only a person's run gets past these
 NEEDS_PERSON = tuple(
-    error.code for error in (ForbiddenError, LossNotConfirmedError, UpgradeNotConfirmedError, FilesNotKeptError)
+    error.code
+    for error in (ForbiddenError, LossNotConfirmedError, UpgradeNotConfirmedError, FilesNotKeptError, UpdateBackupError)
 )
+ENV_FILE_NOT_KEPT = "Give --env-file again: the server has not kept that file"
 _NEEDS_EDIT = (InvalidError.code, SpecError.code, BuildFailedError.code, FilesNotKeptError.code)
 _SHIP_WITH_ADDITION = re.compile(r"zlayer ship(?= --(?:host|port)\b)")
 _SHIP = re.compile(r"(?<!`)zlayer ship\b(?! --(?:preview|from|builder))")
@@ -40,6 +43,14 @@ def adapt_fix(fix: str, code: str, name: str, kept: tuple[str, ...], *, is_push:
         return f"zlayer repo files {name}, which writes {', '.join(kept)} into your checkout; {fix}; commit, and push"
     if code == ConflictError.code and is_local:
         return f"{fix}. To give the server a .env: {deploy} --env-file FILE"
+    if is_push and code == UpdateBackupError.code:
+        return f"repair the backup, and type: {deploy}. To go on without one: {deploy} --no-backup"
     if is_push and code in NEEDS_PERSON:
         return deploy
     return fix
+
+
+def advise_value(name: str) -> str:
+    """Return the advice for a variable that a commit needs, and the server lacks."""
+    deploy = f"zlayer repo deploy {name}"
+    return f"{deploy} --env-file FILE; or: zlayer env set {name} NAME, and then: {deploy}"
