@@ -37,6 +37,7 @@ SWAGGER_BUTTONS = (
     ".execute",
 )
 NOWHERE = "[...document.links].map(one => one.href).filter(one => /undefined|null|NaN|object/.test(one))"
+VARIABLES = "document.querySelector('[aria-label=Variables].scroll')"  # absent while a new revision's are read
 IS_READ = "document.querySelector('main h1') && !document.body.innerText.includes('Loading…')"
 
 
@@ -322,7 +323,7 @@ async def test_variables_are_set_pasted_and_removed_at_both_widths(shared: Insta
                 await browser.resize(width, height)
                 assert await browser.run("document.documentElement.scrollWidth <= innerWidth")
                 assert await browser.faults() == []
-                await browser.run("document.querySelector('[aria-label=Variables].scroll').scrollIntoView()")
+                await browser.until(f"{VARIABLES} && ({VARIABLES}.scrollIntoView(), true)")
                 await browser.picture(tmp_path / f"variables-{width}.png")
             typed = "[...document.querySelectorAll('input, textarea')].map(one => one.value).join('')"
             assert "marmot" not in await browser.run(f"document.documentElement.outerHTML + {typed}")

@@ -10,10 +10,10 @@ from rig.api.browser import Browser, browsing
 from rig.api.forms import LISTEN, MARKUP, TRUST, fill, list_faults, look, press, see, signed_in
 from rig.cli.builder_node import usual_weight
 from rig.cli.busybox_project import DOCKERFILE
-from rig.cli.git_hosts import QUICK_POLLS, gitea, read_repo, ssh_host
+from rig.cli.git_hosts import QUICK_POLLS, find_deploy_key, gitea, read_repo, ssh_host
 from rig.data.database import write_image
 from rig.instance import Instance
-from rig.specs import web
+from rig.specs import deployment, service, web
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
@@ -147,6 +147,30 @@ async def test_a_private_repository_is_read_with_a_token(instance: Instance, tmp
             await press(browser, "New app", "nav")
             await browser.until("document.querySelector('#repository-url')?.value === ''")
             assert not [url for url in browser.asked if token in url]
+
+
+@pytest.mark.long
+async def test_an_update_goes_on_without_its_backup_only_after_a_question(node: Instance, tmp_path: Path) -> None:
+    def file(tag: str) -> dict[str, str]:
+        more = {"volumes": [{"name": "data", "target": "/data"}], "update": {"backup": True, "min_healthy_time": "0s"}}
+        return {"zlayer.yaml": deployment("shop", web=service(f"web:{tag}", **more))}
+
+    with ssh_host(tmp_path / "host", node.space) as host, linked(node) as link:
+        shop = host.create("shop")
+        shop.push(file("v1"))
+        host.allow(find_deploy_key(node.zlayer("repo", "add", shop.url, "--yes", check=False).stderr))
+        node.zlayer("repo", "add", shop.url)
+        commit = shop.push(file("v2"))
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/deployment/shop")
+            await browser.until(r"/State\s+waiting/.test(document.body.innerText)", RUN_S)
+            await press(browser, "Show the plan for main")
+            await agree(browser, "Deploy shop?")
+            await press(browser, "Go on without a backup…", within_s=RUN_S)
+            await press(browser, "Update without a backup", "dialog")
+            await agree(browser, "Deploy shop?")
+            await see(browser, "succeeded", within_s=RUN_S)
+            assert read_repo(node, "shop")["running"] == commit
 
 
 @pytest.mark.long

@@ -135,7 +135,7 @@ async def test_the_first_page_lists_a_solved_outage(node: Instance, tmp_path: Pa
             await open_page(browser, link, "#/")
             await see(browser, "shop/web has no ready replica", "since", within_s=90)
             down_at = time.time()
-            await browser.until(f"Date.now() / 1000 > {down_at + RECORDED_S}")
+            await browser.until(f"Date.now() / 1000 > {down_at + RECORDED_S}", 2 * RECORDED_S)
             broken.unlink()
             await press(browser, "1 outage in the last day", within_s=120)
             await see(browser, "shop/web has no ready replica")

@@ -25,6 +25,7 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     why: str = ""
     fix: str = ""  # empty: read the log, and deploy again
     is_temporary: bool = False  # a later attempt may work without a change
+    code: str = ""  # of the error that has ended a run, as in docs/errors.md; empty: unknown
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):

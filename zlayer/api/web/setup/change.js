@@ -179,5 +179,5 @@ function composeEditor(live, { repo, pasted }) {
 
 async function paste(live, { name }, fields, sender) {
   const started = await send("POST", path("repos", "pasted"), { name, server_host: reachedHost() ?? "", options: ASKING, ...fields });
-  showRun(live, started, { onSuccess: () => sender.reset() });
+  showRun(live, started, { env: fields.env_file ?? "", onSuccess: () => sender.reset() });
 }

@@ -84,7 +84,7 @@ function repository(live) {
       await send("POST", path("repos", added.id, "runs", added.run.number, "cancel"));
       throw new Error(`This repository is deployed as ${added.name} already.`);
     }
-    showRun(live, added, { way: "repository", onSuccess: () => form.reset() });
+    showRun(live, added, { way: "repository", env: values.env, onSuccess: () => form.reset() });
   };
   return form.view(
     "Show the plan",
@@ -109,7 +109,7 @@ function compose(live) {
     const { values } = form;
     if (!(await mayUse(values.name))) return;
     const added = await send("POST", path("repos", "pasted"), { ...runFields(values), compose: values.compose });
-    showRun(live, added, { way: "compose", onSuccess: () => form.reset() });
+    showRun(live, added, { way: "compose", env: values.env, onSuccess: () => form.reset() });
   };
   return form.view(
     "Show the plan",

@@ -2,7 +2,7 @@
 // The address is run/ID, or run/ID/WAY for the first run of a new app, which must not replace a deployment.
 
 import { CALLER, button, isLimited, may } from "./actions.js";
-import { SIGNED_OUT, get, getIfExists, path, send } from "./api.js";
+import { SIGNED_OUT, get, getIfExists, missingBackup, path, send } from "./api.js";
 import { h } from "./dom.js";
 import { Form } from "./form.js";
 import { ago } from "./format.js";
@@ -17,7 +17,7 @@ const KEY_QUESTION = "Press Enter when it is added";
 
 const answerForm = new Form("answer", { text: "" });
 const pushForm = new Form("push", { env: "" });
-let started = null; // of the run that this tab has started: {id, number, warnings, onSuccess}
+let started = null; // of the run that this tab has started: {id, number, warnings, env, onSuccess}
 let pushFormOwner = ""; // the repository for which `pushForm` has values
 
 window.addEventListener(SIGNED_OUT, () => (started = null));
@@ -41,9 +41,10 @@ export async function inspectName(name) {
 export const takesVolumes = (name, volumes) =>
   `A removed app ${name} has left ${volumes.join(", ")}. The new app gets the data of each volume with the same name. To start empty, choose another name.`;
 
-// Opens the page of the run that a request has started. `way`: the form of a new app.
-export function showRun(live, repo, { way = "", onSuccess = () => {} } = {}) {
-  started = { id: repo.id, number: repo.run.number, warnings: repo.warnings, onSuccess };
+// Opens the page of the run that a request has started. `way`: the form of a new app. `env`: the run's .env,
+// which a repetition needs again.
+export function showRun(live, repo, { way = "", env = "", onSuccess = () => {} } = {}) {
+  started = { id: repo.id, number: repo.run.number, warnings: repo.warnings, env, onSuccess };
   live.readNow();
   answerForm.reset();
   location.hash = href(["run", repo.id, way].filter(Boolean).join("/"));
@@ -136,24 +137,31 @@ function question(live, { run, repo, named }, way) {
 
 function outcome(live, { run, repo }, way) {
   const isGood = run.state === "succeeded";
-  const { what, why, fix } = run.trouble ?? {};
+  const { what, why, fix, code } = run.trouble ?? {};
+  const message = why ? `${what}: ${why}` : what;
+  const own = started?.id === repo.id && started.number === run.number ? started : {};
+  const again = (options) => start(live, repo, own, options);
+  const skipBackup = async () => (await missingBackup.confirm({ message })) && again({ no_backup: true });
   const page = { key: `exists ${repo.name} ${run.number}`, every_s: 30, read: () => getIfExists(path("deployments", repo.name)) };
   live.addFeeds([page]);
   const exists = Boolean(live.value(page.key));
   return [
-    what && h("div", { key: "trouble", role: "alert" }, errorNotice({ message: why ? `${what}: ${why}` : what, fix })),
+    what && h("div", { key: "trouble", role: "alert" }, errorNotice({ message, fix })),
     h(
       "p",
       { key: "next", class: "controls" },
       exists && h("a", { class: isGood && "primary", href: href(`deployment/${repo.name}`) }, `Open ${repo.name}`),
       !isGood && way && !exists && link(`new/${way}`, "Back to the form"),
-      !isGood && exists && repo.url && button(live, "deployer", "Try again", repo.name, "", () => start(live, repo)),
+      !isGood && exists && repo.url && button(live, "deployer", "Try again", repo.name, "", () => again()),
+      code === "update-backup" && run.by && button(live, "deployer", "Go on without a backup…", repo.name, "", skipBackup),
     ),
   ];
 }
 
-const start = async (live, repo, env = "") =>
-  showRun(live, await send("POST", path("repos", repo.id, "runs"), { options: ASKING, env_file: env.trim() ? env : null }));
+async function start(live, repo, { env = "", onSuccess }, options = {}) {
+  const request = { options: { ...ASKING, ...options }, env_file: env.trim() ? env : null };
+  showRun(live, await send("POST", path("repos", repo.id, "runs"), request), { env, onSuccess });
+}
 
 // What a deployment's page shows of its repository.
 export function repositorySection(live, repo, redraw) {
@@ -161,7 +169,7 @@ export function repositorySection(live, repo, redraw) {
   const { run, head, running } = repo;
   if (pushFormOwner !== repo.id) pushForm.reset();
   [pushFormOwner, pushForm.redraw] = [repo.id, redraw];
-  const submit = () => start(live, repo, pushForm.values.env).then(() => pushForm.reset());
+  const submit = () => start(live, repo, { env: pushForm.values.env }).then(() => pushForm.reset());
   const values = h("details", { key: "env" }, h("summary", null, "Give new values of .env"), pushForm.field("env", ".env", { rows: 4 }));
   const stop = { title: `Deploy no more pushes to ${repo.name}?`, text: "The app keeps running. The key, the token and the files that only the server has are deleted.", button: "Disconnect" };
   const remove = () => send("DELETE", path("repos", repo.id));

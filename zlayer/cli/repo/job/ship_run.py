@@ -152,7 +152,7 @@ class _ShipRun:
         if is_push and (isinstance(error, NeedsPersonError) or code in (*NEEDS_PERSON, ConflictError.code)):
             self._state = "waiting"
         what, why = (self._rewrite(text)[:_MAX_TEXT_CHARS] for text in (error.what, error.why))
-        self._trouble = Trouble(what=what, why=why)
+        self._trouble = Trouble(what=what, why=why, code=code)
         adapted = ZlayerError(error.what, where=error.where, why=error.why, fix=fix)
         adapted.epilogue = error.epilogue
         return adapted
