@@ -110,6 +110,8 @@ async def test_a_project_at_gitea_is_built_and_its_waiting_push_is_answered(node
             await agree(browser, "each push to live?")
             await agree(browser, "Make node-1 a builder?")
             await see(browser, "Open shop", within_s=RUN_S)
+            log = "document.querySelector('.output')"
+            assert await browser.run(f"{log}.scrollTop + {log}.clientHeight > {log}.scrollHeight - 8")
             await look(browser, "run-done")
             assert (fetch(node, "shop.test"), PASSWORD in await browser.text()) == ("one", False)
             await press(browser, "Open shop")

@@ -114,7 +114,7 @@ function compose(live) {
   return form.view(
     "Show the plan",
     submit,
-    form.field("compose", "compose.yaml", { required: true, rows: 12, hint: "It may need no other file, such as a Dockerfile or a mounted configuration. For those, use a repository." }),
+    form.field("compose", "compose.yaml", { required: true, rows: 12, hint: "It must not need other files, such as a Dockerfile or a mounted configuration. For those, use a repository." }),
     envField(form),
     commonFields(form),
   );

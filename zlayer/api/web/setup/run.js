@@ -97,10 +97,9 @@ export function view(live, [id = "", way], redraw) {
 // Keeps the end in view, unless the user has scrolled up.
 function follow(node, text) {
   const shown = text || "Starting…";
-  if (node.textContent === shown) return;
-  const isAtEnd = node.scrollHeight - node.scrollTop - node.clientHeight < 8;
-  node.textContent = shown;
-  if (isAtEnd) node.scrollTop = node.scrollHeight;
+  node.onscroll ??= () => node.toggleAttribute("data-scrolled", node.scrollHeight - node.scrollTop - node.clientHeight > 8);
+  if (node.textContent !== shown) node.textContent = shown;
+  if (!node.hasAttribute("data-scrolled")) node.scrollTop = node.scrollHeight;
 }
 
 function question(live, { run, repo, named }, way) {

@@ -1,6 +1,7 @@
 // The changed fields of a plan, a revision or a roll-back.
 
 import { h } from "./dom.js";
+import { nameSecrets } from "./format.js";
 
 const SIGNS = { add: "+", remove: "−", change: "~" };
 const IMAGE = /^services\.([^.]+)\.image(\.name)?$/;
@@ -10,7 +11,7 @@ const shortDigests = (text) => text.replaceAll(/(sha256:[0-9a-f]{12})[0-9a-f]+/g
 // A list of the fields, with old and new values.
 export function changeList(fields) {
   const line = ({ field, kind, before, after }) => {
-    const values = shortDigests(kind === "change" ? `${before} → ${after}` : after || before);
+    const values = shortDigests(kind === "change" ? `${nameSecrets(before)} → ${nameSecrets(after)}` : nameSecrets(after || before));
     return h("li", { key: field, class: kind }, `${SIGNS[kind] ?? ""} ${field}${values ? `: ${values}` : ""}`);
   };
   return h("ul", { class: "changes" }, fields.map(line));

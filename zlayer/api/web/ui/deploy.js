@@ -83,7 +83,7 @@ function editor(redraw) {
   return h(
     "form",
     { class: "deploy", key: "deploy", onsubmit: submit },
-    h("label", { for: "spec" }, editedRevision() ? `Deployment file, revision ${loadedRevision}` : "Deployment file"),
+    h("label", { for: "spec" }, editedRevision() ? `Deployment file, revision ${loadedPlace.split("/")[1] || loadedRevision}` : "Deployment file"),
     h("textarea", {
       id: "spec",
       value: text,

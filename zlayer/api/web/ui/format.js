@@ -73,3 +73,6 @@ export function bytes(count) {
 export const cores = (millicores) => (millicores == null ? "–" : `${(millicores / 1000).toFixed(2)}`);
 
 export const count = (number, one, many = `${one}s`) => `${number} ${number === 1 ? one : many}`;
+
+// The API sends no secret's value, only references such as `$S:NAME`.
+export const nameSecrets = (value) => String(value).replace(/^\$S:(.+)$/, "‹secret $1›").replace(/(?<!\$)\$\{S:([^{}]+)\}/g, "‹secret $1›");

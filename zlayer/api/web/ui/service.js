@@ -7,7 +7,7 @@ import { dataNotices, dataSections } from "./data.js";
 import { h } from "./dom.js";
 import { PROBLEMS, VOLUMES, backups, deployment, revisions, variables } from "./feeds.js";
 import { historyMarks, marks, readHistory, trafficFigures, usageFigures } from "./figures.js";
-import { age, ago, bytes, cores } from "./format.js";
+import { age, ago, bytes, cores, nameSecrets } from "./format.js";
 import { pathSection } from "./history.js";
 import { runFacts } from "./jobs.js";
 import {
@@ -115,9 +115,6 @@ function stateOf(one) {
 
 const messageOf = (one) =>
   one.message || (one.exit_reason ? `last exit: ${one.exit_reason}, ${ago(one.exited_at)}` : "");
-
-// The API sends no secret's value, only references such as `$S:NAME`.
-const nameSecrets = (value) => String(value).replace(/^\$S:(.+)$/, "‹secret $1›").replace(/(?<!\$)\$\{S:([^{}]+)\}/g, "‹secret $1›");
 
 function environment(found) {
   const env = Object.entries(found?.env ?? {});
