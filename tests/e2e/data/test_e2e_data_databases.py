@@ -102,6 +102,44 @@ def test_a_password_changes_in_the_database_first(server: Instance, start: Start
     assert "it is a password inside the database" in refused.stderr
 
 
+@pytest.mark.parametrize(
+    ("image", "port", "variable", "login"),
+    [
+        ("postgres:17", 5432, "POSTGRES_PASSWORD", 'PGPASSWORD=$1 psql -h "$2" -U postgres -Atc "select 7"'),
+        ("mariadb:10.11", 3306, "MARIADB_ROOT_PASSWORD", 'mariadb -h "$2" -uroot -p"$1" -Ne "select 7"'),
+    ],
+    ids=["postgres", "mariadb"],
+)
+def test_the_rules_for_passwords_hold_in_the_volume_of_the_image(
+    server: Instance, tmp_path: Path, image: str, port: int, variable: str, login: str
+) -> None:
+    name = f"unnamed-{port}"
+    write_layout(tmp_path / "layout", [image])
+    server.zlayer("push", str(tmp_path / "layout"), image, timeout_s=400)
+
+    def deploy(password: str) -> None:
+        service = {
+            "image": {"name": image},
+            "env": {variable: password},
+            "endpoints": [{"name": "db", "protocol": "tcp", "port": port}],
+            "update": {"min_healthy_time": "0s"},
+        }
+        slow(server, "deploy", str(server.spec_file(deployment(name, db=service))))
+
+    def wait_for_login(password: str) -> None:
+        argv = ("exec", f"{name}/db", "--", "sh", "-c", login, "sh", password, "db")
+        server.wait(lambda: server.zlayer(*argv, check=False).stdout.strip() == "7", f"a login by {password}", 90)
+
+    server.zlayer("secret", "set", name, "--grant", name, piped="old-leaf")
+    deploy(f"$S:{name}")
+    wait_for_login("old-leaf")
+    refused = server.zlayer("secret", "rotate", name, piped="new-leaf", check=False)
+    assert (refused.returncode, "it is a password inside the database" in refused.stderr) == (1, True)
+    deploy("written-leaf")
+    wait_for_login("written-leaf")
+    server.zlayer("down", name)
+
+
 def test_postgres_with_its_login_in_secrets_on_another_port(server: Instance, start: Start) -> None:
     env = {
         "POSTGRES_USER": "$S:user",

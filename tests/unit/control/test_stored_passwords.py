@@ -16,7 +16,7 @@ from zlayer.spec import parse
 
 def with_database(database="postgres: 17", name="db"):
     web = f"{{image: {{name: web}}, env: {{PASSWORD: $R:{name}}}}}"
-    text = f"version: v1\ndeployment: shop\nservices:\n  web: {web}\n  db: {{{database}}}\n"
+    text = f"version: v1\ndeployment: shop\nexpand: true\nservices:\n  web: {web}\n  db: {{{database}}}\n"
     asked = parse(text, source="f", limits=SpecLimits()).require()
     return with_versions(asked, {one.name: one for one in plan_generated(asked, (), (), 1.0)})
 
@@ -29,6 +29,8 @@ def with_database(database="postgres: 17", name="db"):
         ("postgres: 17, env: {PGPASSWORD: $R:db}", "db", True, True),
         ("mysql: 8.4", "db", True, False),
         ("mariadb: 11.4", "db.root", True, True),
+        ("image: {name: postgres:17}, env: {POSTGRES_PASSWORD: $R:db}", "db", True, True),
+        ("image: {name: postgres:17}, env: {POSTGRES_PASSWORD: $R:db}, command: {args: [psql]}", "db", False, True),
         ("redis: 7", "db", False, True),
     ],
 )

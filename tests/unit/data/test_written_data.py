@@ -172,3 +172,24 @@ def test_redis_gets_no_password_that_a_client_lacks():
     with pytest.raises(ConflictError, match=r"shop/web would be locked out of db") as refused:
         check("env: {U: 'redis://db:6379/0'}")
     assert "${URL:db}" in refused.value.fix
+
+
+def without_volume(image, env, more=""):
+    return parsed(f"image: {{name: '{image}'}}, env: {{{env}}}, {more}", web="env: {}")
+
+
+@pytest.mark.parametrize(
+    ("image", "variable", "more", "unset"),
+    [
+        ("postgres:17", "POSTGRES_PASSWORD", "", ["db"]),
+        ("postgres:17", "POSTGRES_PASSWORD", "volumes: [{name: db, target: /var/lib/postgres}]", ["db"]),
+        ("postgres:17", "POSTGRES_PASSWORD", "command: {args: [postgres, -c, fsync=off]}", ["db"]),
+        ("postgres:17", "POSTGRES_PASSWORD", "command: {args: [sh, dump-each-night.sh]}", []),
+        ("mysql:8.4", "MYSQL_ROOT_PASSWORD", "command: {args: [--skip-log-bin]}", ["db"]),
+        ("mongo:8", "MONGO_INITDB_ROOT_PASSWORD", "", ["db"]),
+    ],
+)
+def test_data_in_the_volume_of_its_image_gets_a_new_password(image, variable, more, unset):
+    before, after = (without_volume(image, f"{variable}: {value}", more) for value in ("moss", "pine"))
+    assert list(plan_unset_logins(after, deployed(before), {})) == unset
+    assert plan_unset_logins(before, deployed(before), {}) == plan_unset_logins(after, None, {}) == {}

@@ -117,8 +117,8 @@ def rotate(ctx: click.Context, name: str, from_file: Path | None, is_random: boo
 
     After a roll-back, the old value is the current one, also for later deploys, unless another deployment runs with the
     new one. The passwords of databases are POSTGRES_PASSWORD, MYSQL_PASSWORD, MYSQL_ROOT_PASSWORD, their MARIADB_
-    forms, and MONGO_INITDB_ROOT_PASSWORD. They are checked if the data is in a named volume or bind mount, also by
-    `zlayer rollout undo`.
+    forms, and MONGO_INITDB_ROOT_PASSWORD. They are checked if the data is in a named volume, a bind mount or the
+    image's own volume, also by `zlayer rollout undo`.
     """
     _refuse_value(ctx, name)
     views = connect().get(PATH, list[SecretView])

@@ -57,6 +57,7 @@ from zlayer.model.storage.written_data import (
     find_database,
     find_databases,
     is_used_by_clients,
+    pair_new_passwords,
     secret_in,
 )
 from zlayer.store import Record, Tables, WatchCache, find_written
@@ -114,6 +115,8 @@ class Logins:
                 raise refuse_names(asked.name, database, former.login, missing)
             elif before is not None and before.login.user == database.login.user:
                 check_clients(asked, database, before.passwords)
+        for old, new in pair_new_passwords(record.spec, asked) if record is not None else ():
+            check_clients(asked, new, old.passwords)
 
     async def _has_data(self, node: NodeId, volume: VolumeKey) -> bool:
         with contextlib.suppress(ZlayerError, TimeoutError):  # a lost node must not hold up a deploy
@@ -231,7 +234,7 @@ class Logins:
         done, password = "accepts the login of this revision", None
         for variable, value in database.passwords.items():
             former = find_former_passwords(self._tables, self._cache, spec, database, variable)
-            written = find_written(self._tables, self._cache, (spec.key, database.volume))
+            written = find_written(self._tables, self._cache, (spec.key, database.volume)) if database.volume else None
             is_new = written is not None and variable not in written.login.passwords
             account = define_account(database.service, variable)
             has_user = variable != "MYSQL_PASSWORD" or bool(database.login.user)

@@ -25,8 +25,8 @@ from zlayer.model.edge.zone import ZONE
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.host_folders import folder_keys
 from zlayer.model.storage.roles import treatment_of
-from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
-from zlayer.model.storage.written_data import Database, find_database, find_databases, secret_in
+from zlayer.model.storage.volumes import VolumeKey, bound_volumes
+from zlayer.model.storage.written_data import Database, find_database, find_databases, find_unnamed_databases, secret_in
 from zlayer.store import Tables, WatchCache
 
 LOGIN_S = 30.0
@@ -146,10 +146,13 @@ def find_former_passwords(
 ) -> list[str]:
     """Return the other passwords that the database's volume has had, as in `env`. Of a text that no kept revision
     has, there is only the hash: PostgreSQL does not need it for a change."""
-    written = cache.find(tables.data_written, spec.key, database.volume).value
+    written = cache.find(tables.data_written, spec.key, database.volume).value if database.volume else None
     kept = [record.value for key, record in cache.snapshot(tables.revisions).items() if key[0] == spec.key]
     kept.sort(key=lambda one: -one.revision)
-    earlier = (find_databases(with_places_of(one.spec, spec)).get(database.volume) for one in kept)
+    find, name = (
+        (find_databases, database.volume) if database.volume else (find_unnamed_databases, database.service.name)
+    )
+    earlier = (find(with_places_of(one.spec, spec)).get(name) for one in kept)
     values = [one.passwords.get(variable, "") for one in earlier if one]
     values += [one.passwords.get(variable, "") for one in (written.login, *written.former_logins)] if written else []
     present = ("", database.passwords[variable], database.login.passwords[variable])
@@ -198,7 +201,7 @@ async def _has_database(tables: Tables, cache: WatchCache, nodes: Nodes, deploym
     """Return whether the service keeps a database: its clients have the same variables."""
     volumes = cache.snapshot(tables.volumes)
     for key in bound_volumes(spec, deployment, 1, volumes):
-        node = volumes[key].value.node if key in volumes and not is_image_volume(key) else None
+        node = volumes[key].value.node if key in volumes else None
         if node is not None and await _finds_database(nodes, node, [key]):
             return True
     if folders := folder_keys(spec, deployment, 1):

@@ -15,6 +15,7 @@ from zlayer.model.image import ImageConfig
 
 # The programs that a command starts. In any other position, `redis-server` may be the name of a host
 _PROGRAM = re.compile(r"(?:^|[;&\n]|(?:exec|-c|--|entrypoint(?:\.sh)?) )(?= {0,40}(?:/[\w/.-]*/)?([\w-]+)(?!\S))")
+_SERVER_COMMANDS = ("postgres", "mysqld", "mariadbd", "mongod", "docker-entrypoint.sh")
 
 
 def find_place(service: Service, image: ImageConfig | None = None) -> DataPlace:
@@ -58,6 +59,12 @@ def find_image(image: str) -> tuple[Engine | None, str]:
     names = ("/".join(_name_of(image)[-count:]) for count in (2, 1))
     found = ((engine, one.images[name]) for name in names for engine, one in ENGINES.items() if name in one.images)
     return next(found, (None, ""))
+
+
+def starts_server(service: Service) -> bool:
+    """Return whether a service with the image of a database runs its server. Others use that image for its client."""
+    program = next(iter(service.command.words), "-")
+    return program.startswith("-") or PurePosixPath(program).name in _SERVER_COMMANDS
 
 
 def find_mount(service: Service, folder: str) -> Volume | None:

@@ -6,7 +6,7 @@ The official images read their password variables only when they create the data
 import msgspec
 
 from zlayer.model.databases import ENGINES, OWN_FOLDERS
-from zlayer.model.databases.recognition import find_place
+from zlayer.model.databases.recognition import find_place, starts_server
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.storage.written_data import find_database_mount
@@ -15,11 +15,13 @@ _ROOT_PASSWORDS = ("MYSQL_ROOT_PASSWORD", "MARIADB_ROOT_PASSWORD")
 
 
 def stored_passwords(spec: Deployment, service: Service) -> dict[str, str]:
-    """Return, by variable, the generated secrets that the service's database keeps in a volume."""
+    """Return, by variable, the generated secrets that the service's database keeps in a volume, also in that of its
+    image."""
     if not spec.generated or service.rtype != "service":
         return {}
     engine = find_place(service).engine
-    accounts = ENGINES[engine].accounts if engine and find_database_mount(service) else {}
+    is_server = find_database_mount(service) is not None or starts_server(service)
+    accounts = ENGINES[engine].accounts if engine and is_server else {}
     sources = {
         name: env_source(value) for name, value in service.env.items() if name.replace("MARIADB_", "MYSQL_") in accounts
     }

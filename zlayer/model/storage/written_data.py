@@ -6,12 +6,12 @@ the service gets another name or other variables, and when the deployment is rem
 
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
 from zlayer.model.databases import ENGINES
-from zlayer.model.databases.recognition import find_mount, find_place, with_places_of
+from zlayer.model.databases.recognition import find_mount, find_place, starts_server, with_places_of
 from zlayer.model.databases.traits import Traits
 from zlayer.model.deployment import Deployment, Service, Volume, env_source
 from zlayer.model.deployment import Engine as Engine
@@ -133,6 +133,27 @@ def find_databases(spec: Deployment) -> dict[str, Database]:
     return {one.volume: one for one in sorted(found, key=lambda one: bool(one.passwords)) if one.volume}
 
 
+def find_unnamed_databases(spec: Deployment) -> dict[str, Database]:
+    """Return, by service, the databases whose data is in a bind mount or in the volume that their image declares."""
+    found = {}
+    for name, service in spec.services.items():
+        database, mount = find_database(service), find_database_mount(service)
+        if database is not None and (mount is None or mount.name is None) and starts_server(service):
+            found[name] = database
+    return found
+
+
+def pair_new_passwords(before: Deployment, after: Deployment) -> Iterator[tuple[Database, Database]]:
+    """Yield both definitions of each database of `find_unnamed_databases` whose login gets only another password."""
+    deployed = find_unnamed_databases(before)
+    for name, new in find_unnamed_databases(after).items():
+        old = deployed.get(name)
+        if old is None or not (old.passwords and new.passwords) or old.passwords == new.passwords:
+            continue
+        if (old.engine, old.login.user, old.login.database) == (new.engine, new.login.user, new.login.database):
+            yield old, new
+
+
 def is_used_by_clients(spec: Deployment, database: Database, variable: str) -> bool:
     """Return whether clients log in with this variable's secret. Any other variable may be outdated, because the
     password was changed in the database only."""
@@ -157,4 +178,7 @@ def plan_unset_logins(
             continue
         if is_unset and database.passwords:
             unset[database.service.name] = ""
+    if before is not None:
+        unset |= {new.service.name: "" for _, new in pair_new_passwords(before.spec, spec)}
+        unset |= {name: "" for name in before.unset_logins if name in find_unnamed_databases(spec)}
     return unset

@@ -35,7 +35,7 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.own_files import POSTGRES_LOCK
-from zlayer.model.storage.volumes import VolumeKey
+from zlayer.model.storage.volumes import VolumeKey, is_image_volume
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.continuous.replays import Replays
 from zlayer.node.agent.data.data_folders import DataFolders
@@ -57,6 +57,7 @@ from zlayer.node.agent.data.snapshots_core import (
 )
 from zlayer.node.agent.data.storage_core import path_patterns, select_storage
 from zlayer.node.agent.data.volume_files import (
+    SEARCH_DEPTH,
     VolumeLayout,
     copy_settings,
     create_staging_folder,
@@ -66,7 +67,7 @@ from zlayer.node.agent.data.volume_files import (
     read_layout,
 )
 from zlayer.node.agent.volumes.data_files import find_data_files
-from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
+from zlayer.node.agent.volumes.node_volumes import FindFolder, PauseReplicas, disk_errors, find_folder, volume_folder
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, exchanged_marker, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
@@ -92,8 +93,11 @@ class NodeData:
         guard: DiskGuard | None = None,
         *,
         is_rehearsal: bool = False,
+        find_image_volume: FindFolder | None = None,
     ) -> None:
-        """`held` pauses replicas. `policy` returns which host folders the node allows."""
+        """`held` pauses replicas. `policy` returns which host folders the node allows. `find_image_volume`: see
+        `find_folder`."""
+        self._find_image_volume = find_image_volume
         self._paths = paths
         self._folders = DataFolders(paths, policy, is_rehearsal=is_rehearsal)
         self._held = held
@@ -320,9 +324,18 @@ class NodeData:
 
     async def find_databases(self, volumes: Sequence[VolumeKey], marker: str = "") -> Sequence[VolumeKey]:
         """Return the volumes that have files of a database server. Raises HostError."""
+        of_images = {
+            key: await find_folder(self._paths, key, self._find_image_volume) for key in volumes if is_image_volume(key)
+        }
+
+        def list_volume(key: VolumeKey) -> set[str]:
+            if key in of_images:  # that folder has a subfolder for each VOLUME of the image
+                return list_names(of_images[key], SEARCH_DEPTH + 1)
+            folder = self._folders.mount(key)
+            return list_names(folder) if folder else set()
 
         def find() -> Sequence[VolumeKey]:
-            listed = ((key, list_names(folder)) for key in volumes if (folder := self._folders.mount(key)))
+            listed = ((key, list_volume(key)) for key in volumes)
             return [key for key, names in listed if (marker in names if marker else has_database(names))]
 
         return await run_in_volume_thread(find)

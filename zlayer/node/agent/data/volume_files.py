@@ -234,10 +234,10 @@ def _leads_to_storage(path: tuple[str, ...], storage: Mapping[tuple[str, ...], S
     return any(other[: len(path)] == path for other in storage)
 
 
-def list_names(volume: Path) -> set[str]:
+def list_names(volume: Path, depth: int = SEARCH_DEPTH) -> set[str]:
     """Return the names of files and folders in the upper folders of a volume; none if the volume is missing."""
     with contextlib.suppress(FileNotFoundError), open_folder(volume) as root:
-        return {name for _, names in _walk(root, SEARCH_DEPTH) for name in names}
+        return {name for _, names in _walk(root, depth) for name in names}
     return set()
 
 
