@@ -21,7 +21,7 @@ from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.ids import replica_name
 from zlayer.model.plan import Loss
 from zlayer.model.storage.data_files import DataFiles, DataPath, FilesAtRisk, Remedy, plan_remedies
-from zlayer.model.storage.data_files_core import is_carried_by_link
+from zlayer.model.storage.data_files_core import PathPatterns, is_carried_by_link
 from zlayer.model.storage.own_files import added_volumes, asks_for_several, describe_risk, describe_unkept
 from zlayer.node.images import look_up
 from zlayer.spec.reference import BUILT_REGISTRY
@@ -85,13 +85,33 @@ class FileCheck:
         try:
             plan = await self._deps.admission.preview(self._after, submission=submission)
         except ZlayerError:  # admission reports this itself; if it does not, no file may be lost
-            return await self.find_in_restart(running)
+            return await self._find(running, {_name(view): "change" for views in running.values() for view in views})
         return await self._find(running, {change.name: change.kind for change in plan.replicas})
 
     async def find_in_restart(self, services: Collection[str]) -> list[DeletedFiles]:
-        """Return the losses if all replicas of these services are replaced."""
+        """Return the losses if all replicas of these services are replaced. Of a service without `disposable`, only
+        databases count, because its other files are usually sessions and caches."""
         running = {name: views for name, views in self._list_running().items() if name in services}
-        return await self._find(running, {_name(view): "change" for views in running.values() for view in views})
+        changes = [
+            _Change(self._find_definition(views[0]), self._after.services[name], views, _as_changed(views))
+            for name, views in running.items()
+        ]
+        losses: list[DeletedFiles] = []
+        for change, answers in zip(changes, await asyncio.gather(*map(self._ask_replicas, changes)), strict=True):
+            if change.disposable is None:
+                losses += await self._find_losses(change, self._select_databases(change, answers))
+            else:
+                losses += await self._find_losses(change, answers)
+        return losses
+
+    def _select_databases(self, change: _Change, answers: Answers) -> Answers:
+        """If a node has not answered, the last report of its replica counts."""
+        given_up, selected = PathPatterns.at_root(self._given_up), {}
+        for view in change.replicas:
+            answer, reported = answers[view.allocation.replica], view.status.unmounted_data if view.status else ()
+            paths = (one for one in (reported if answer is None else answer.paths) if not given_up.covers(one.path))
+            selected[view.allocation.replica] = DataFiles(paths=tuple(one for one in paths if one.has_database))
+        return selected
 
     async def _find(
         self, running: Mapping[str, Sequence[AllocationView]], predicted: Mapping[str, str]
@@ -108,11 +128,14 @@ class FileCheck:
         replaced_names = {change.old.name for change in changes}
         losses = [loss for name in running if name not in replaced_names for loss in self._recall(name, running[name])]
         for change, answers in zip(changes, await asyncio.gather(*map(self._ask_replicas, changes)), strict=True):
-            name = change.old.name
-            if risk := await self._find_risk(change, answers):
-                losses.append(DeletedFiles(kind="service", name=name, what=risk.what, fix=risk.fix, risk=risk))
-            losses += self._describe_unchecked(name, answers.values())
+            losses += await self._find_losses(change, answers)
         return losses
+
+    async def _find_losses(self, change: _Change, answers: Answers) -> list[DeletedFiles]:
+        name, losses = change.old.name, []
+        if risk := await self._find_risk(change, answers):
+            losses.append(DeletedFiles(kind="service", name=name, what=risk.what, fix=risk.fix, risk=risk))
+        return [*losses, *self._describe_unchecked(name, answers.values())]
 
     def _list_running(self) -> dict[str, list[AllocationView]]:
         running: dict[str, list[AllocationView]] = {}
@@ -252,6 +275,10 @@ class FileCheck:
 
 def _is_staying(view: AllocationView) -> bool:
     return view.allocation.desired != "stopped" and view.allocation.draining_since is None
+
+
+def _as_changed(replicas: Sequence[AllocationView]) -> dict[int, str]:
+    return {view.allocation.replica: "change" for view in replicas}
 
 
 def _name(view: AllocationView) -> str:

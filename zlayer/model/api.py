@@ -372,7 +372,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
         return "maintenance" if self.in_maintenance else "asleep" if self.is_asleep else self.status
 
     depends: tuple[str, ...] = ()  # the services that it waits for
-    warnings: tuple[str, ...] = ()  # only in the answer to a restart
+    warnings: tuple[str, ...] = ()  # only in the answer to a restart, a start or a stop
     database: str = ""  # the engine, if the service is a database server: postgres, mysql, mongodb or redis
     unbound: str = ""  # ADDRESS:PORT, if `message` reports that a node cannot listen there
     conditions: tuple[Condition, ...] = ()  # what is notable about the service, the worst first

@@ -107,3 +107,40 @@ async def test_a_request_gives_up_the_paths_that_its_refusal_names(tmp_path: Pat
         assert (await api.request("POST", f"/api/v1/{route}?delete_files=app", body)).status == 400
         accepted = await api.request("POST", f"/api/v1/{route}?delete_files=/a&delete_files=/app/guests.json", body)
         assert accepted.status in (200, 201)
+
+
+UNGUARDED = FILE.replace("    disposable: []\n", "    env: {KEY: $S:key}\n")
+DATABASE = DataPath(path="/app.db", kind="file", has_database=True)
+SESSIONS = DataPath(path="/app/sessions", kind="folder")
+REPLACING = [
+    ("POST", "deployments/shop/restart", {}),
+    ("POST", "deployments/shop/services/web/restart", {}),
+    ("POST", "deployments/shop/services/web/scale", {"replicas": 0}),
+    ("POST", "deployments/shop/variables", {"values": {"LEVEL": "new"}, "services": ["web"]}),
+    ("PUT", "secrets/key", {"text": "new"}),
+]
+
+
+async def prepare_files(api: ControlPlane, *paths: DataPath) -> None:
+    """Store the secret of UNGUARDED, and let each replica have these files."""
+
+    async def answer(work: object) -> object:
+        if not isinstance(work, FindDataFiles):
+            return NotImplemented
+        return DataFiles(paths=tuple(one for one in paths if one.path not in work.disposable))
+
+    await api.use_newest_edition()
+    await api.request("PUT", "/api/v1/secrets/key", {"text": "old", "grant": ["shop"]})
+    api.answer = answer
+
+
+@pytest.mark.parametrize(("method", "route", "body"), REPLACING)
+async def test_without_disposable_a_request_warns_of_a_database(
+    tmp_path: Path, method: str, route: str, body: object
+) -> None:
+    async with serving(tmp_path) as api:
+        await prepare_files(api, DATABASE, SESSIONS)
+        await api.deployed(UNGUARDED)
+        accepted = await api.request(method, f"/api/v1/{route}", body)
+        assert accepted.status in (200, 201)
+        assert ("/app.db" in warnings(accepted), "sessions" in warnings(accepted)) == (True, False)

@@ -278,7 +278,7 @@ class DeploymentRoutes(Controller):
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digests, kept = await choose_restart_images(deps, spec, digests)
-        await check_restart(deps, spec, spec.services, digests, read_given_up(delete_files))
+        kept += await check_restart(deps, spec, spec.services, digests, read_given_up(delete_files))
         record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
         log_write(request, "restart", record.spec.name, revision=record.revision)
         return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings + kept)

@@ -61,9 +61,12 @@ async def check_restart(
     given_up: Sequence[str] = (),
     *,
     is_stop: bool = False,
-) -> None:
-    """Raise ConflictError if one of these services is a database that would restart without its rows, or has
-    `disposable` and other data outside its volumes than the paths in `given_up`."""
+) -> tuple[str, ...]:
+    """Return warnings about the data that new replicas of these services would lack.
+
+    Raises ConflictError if one of them is a database that would restart without its rows, or has guarded data outside
+    its volumes other than the paths in `given_up`.
+    """
     replace, folders = msgspec.structs.replace, deps.data.folder_losses
     services = {
         name: replace(
@@ -74,18 +77,19 @@ async def check_restart(
     }
     if folders is not None and (losses := await folders.find(spec, replace(spec, services=services))):
         raise ConflictError(losses[0].what, fix=f"{losses[0].fix}; then deploy the file")
-    _refuse_deleted_files(await _find_files_of_restart(deps, spec, names, given_up), is_stop=is_stop)
+    return _refuse_or_warn(await _find_files_of_restart(deps, spec, names, given_up), is_stop=is_stop)
 
 
-async def check_new_secret(deps: ServerDeps, secret: str, given_up: Sequence[str] = ()) -> None:
-    """Raise FilesNotKeptError if the revision for a secret's new value would delete data outside of volumes."""
+async def check_new_secret(deps: ServerDeps, secret: str, given_up: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return warnings about the data outside of volumes that the revision for a secret's new value deletes. Raises
+    FilesNotKeptError if that data is guarded."""
     users = (user for view in await deps.secrets.list() if view.name == secret for user in view.used_by)
     losses: list[Loss] = []
     for key in sorted({user.partition("/")[0].lower() for user in users}):
         if (record := deps.admission.find_record(key)) is not None:
             names = [one.name for one in record.spec.services.values() if _restarts_for(one, secret)]
             losses += await _find_files_of_restart(deps, record.spec, names, given_up)
-    _refuse_deleted_files(losses)
+    return _refuse_or_warn(losses)
 
 
 def _restarts_for(service: Service, secret: str) -> bool:
@@ -97,10 +101,12 @@ def _restarts_for(service: Service, secret: str) -> bool:
 async def _find_files_of_restart(
     deps: ServerDeps, spec: Deployment, names: Collection[str], given_up: Sequence[str]
 ) -> Sequence[Loss]:
-    guarded = [name for name, service in spec.services.items() if name in names and service.disposable is not None]
-    if not guarded or spec.branch:
-        return ()
-    return await FileCheck(deps, spec, spec, (), only_warns=False, given_up=given_up).find_in_restart(guarded)
+    return await FileCheck(deps, spec, spec, (), only_warns=bool(spec.branch), given_up=given_up).find_in_restart(names)
+
+
+def _refuse_or_warn(losses: Sequence[Loss], *, is_stop: bool = False) -> tuple[str, ...]:
+    _refuse_deleted_files(losses, is_stop=is_stop)
+    return tuple(f"{risk.describe('stopping') if is_stop else risk.what}; {risk.fix}" for risk in _list_risks(losses))
 
 
 def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrades_data: bool, is_undo: bool) -> None:

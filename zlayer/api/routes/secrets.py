@@ -48,10 +48,11 @@ class SecretRoutes(Controller):
         rollout. 409 when one of them could not start with it, or when a database would keep the former password;
         409 `files-not-kept` when that rollout would delete data of a service with `disposable`.
         """
+        warnings: list[str] = []
 
         async def check(secret: str, value: bytes) -> None:
             await deps.data.passwords.check(secret, value)
-            await check_new_secret(deps, secret, read_given_up(delete_files))
+            warnings[:] = await check_new_secret(deps, secret, read_given_up(delete_files))
 
         view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, check)
         log_write(request, "put-secret", "", secret=view.name, version=view.version, may_use=view.may_use)
@@ -59,6 +60,7 @@ class SecretRoutes(Controller):
         users = (user for user in view.used_by if is_changed and user not in locked_out)
         interrupted = tuple(user for user in users if _is_database(deps, user))
         response = msgspec.structs.replace(view, is_changed=is_changed, locked_out=locked_out, interrupted=interrupted)
+        response = msgspec.structs.replace(response, warnings=tuple(warnings) if is_changed else ())
         return Response(response, status_code=201 if is_changed else 200)
 
     @delete("/{name:path}", status_code=204, responses=problems(404, 409))

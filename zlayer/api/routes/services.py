@@ -87,18 +87,18 @@ class ServiceRoutes(Controller):
         409 for more than 0 while a volume of the service lacks its data. 409 `files-not-kept` for 0 if the replicas
         have data outside of volumes; with `checks_all`, also if those of the deployment's other services have.
         """
-        revision = if_match(request)
+        revision, warnings = if_match(request), tuple[str, ...]()
         if data.replicas == 0:
             spec = deps.deployments.record(deployment).spec
             checked = [one.name for one in spec.services.values() if not has_runs(one)] if checks_all else [service]
-            await check_restart(deps, spec, checked, {}, read_given_up(delete_files), is_stop=True)
+            warnings = await check_restart(deps, spec, checked, {}, read_given_up(delete_files), is_stop=True)
         elif waits_for_data(deps.deployments.service(deployment, service).scale):
             await deps.data.restores.missing.update(deployment)  # its files may have been copied by hand
         await deps.admission.scale(deployment, service, data.replicas, data.reason, if_revision=revision)
         details = deps.deployments.service(deployment, service)
         fields = {"service": service, "replicas": data.replicas, "revision": details.revision}
         log_write(request, "scale", details.deployment, **fields)
-        return details
+        return msgspec.structs.replace(details, warnings=warnings)
 
     @post("/{service:str}/start", status_code=200, responses=problems(400, 404, 409))
     async def start_service(
@@ -151,7 +151,7 @@ class ServiceRoutes(Controller):
             digests, warnings = await choose_restart_images(deps, alone, digests)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digest = digests.get(service, "")
-        await check_restart(deps, spec, (service,), digests, read_given_up(delete_files))
+        warnings += await check_restart(deps, spec, (service,), digests, read_given_up(delete_files))
         await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)
         details = deps.deployments.service(deployment, service)
         log_write(request, "restart", details.deployment, service=service, revision=details.revision)

@@ -73,7 +73,7 @@ async def change_variables(
         secrets = [secret for found in staged.values() for secret in found]
         removed = [variable for variable in staged if variable in data.remove]
         stored = [variable for variable in staged if variable not in data.remove]
-        await _check_restarts(deps, state, secrets, stored, read_given_up(delete_files))
+        deleted = await _check_restarts(deps, state, secrets, stored, read_given_up(delete_files))
         log_write(request, "change-variables", state.owner.grantee, set=stored, removed=removed)
         try:
             revisions = await _store(deps, request, state, secrets, stored, _describe_change(stored, removed))
@@ -84,7 +84,7 @@ async def change_variables(
         return VariablesResult(
             changed=tuple(key for key in staged if not plan.choices[key].is_confirmed),
             revisions=revisions,
-            warnings=(*plan.warnings, *(plan.skipped[key].warning for key in unchanged)),
+            warnings=(*plan.warnings, *(plan.skipped[key].warning for key in unchanged), *deleted),
             versions=versions,
             unchanged=tuple(unchanged),
         )
@@ -138,8 +138,9 @@ async def _check_restarts(
     staged: Sequence[StagedSecret],
     names: Collection[str],
     given_up: Sequence[str],
-) -> None:
-    """Raise if new containers would lose data that the present ones have outside of volumes."""
+) -> list[str]:
+    """Return warnings about data outside of volumes that new containers would lack. Raises if that data is guarded."""
+    warnings: list[str] = []
     secrets = {**state.secrets, **{secret.after.name: secret.after for secret in staged}}
     for spec in state.specs:
         overridden = tuple(name for name in spec.overridden if name not in names)
@@ -147,7 +148,8 @@ async def _check_restarts(
         after = with_versions(with_variables(spec, secrets, context), secrets)
         changed = list_changed_services(spec, after)
         replaced = [name for name in changed if fingerprint(after.services[name]) != fingerprint(spec.services[name])]
-        await check_restart(deps, spec, replaced, {}, given_up)
+        warnings += await check_restart(deps, spec, replaced, {}, given_up)
+    return warnings
 
 
 async def _store(

@@ -17,6 +17,7 @@ from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.errors import UnreachableError
 from zlayer.model.api import DeploymentDetails, DeploymentSummary, KnownNames
 from zlayer.model.previews import PREVIEW, preview_deployment
+from zlayer.model.problems import ProblemList
 
 
 def _refuse_volumes(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
@@ -57,6 +58,7 @@ def down(deployment: str, if_revision: int | None, preview: str | None, wait: bo
             click.echo(printable(f"{deployment} has no preview of {preview}"))
             return
         deployment = preview_deployment(deployment, preview)
+    _warn_of_unkept_data(client, deployment)
     if not yes and sys.stdin.isatty():
         _confirm_deletion(client, deployment)
     client.raw("DELETE", deployment_path(deployment), if_match=if_revision)
@@ -70,6 +72,14 @@ def down(deployment: str, if_revision: int | None, preview: str | None, wait: bo
     click.echo(f"{deployment} is {'deleted' if wait else 'being deleted'}")
     if preview is None:
         _name_environments(client, deployment)
+
+
+def _warn_of_unkept_data(client: ApiClient, deployment: str) -> None:
+    """Name the data outside of volumes that the replicas have reported."""
+    with contextlib.suppress(ApiError):  # an earlier release has no list, and a limited key may not read it
+        for problem in client.get("/api/v1/problems", ProblemList).problems:
+            if (problem.kind, problem.deployment.lower()) == ("no-volume", deployment.lower()):
+                click.echo(printable(f"warning: {problem.summary}. `zlayer down` deletes that data"), err=True)
 
 
 def _name_environments(client: ApiClient, app: str) -> None:

@@ -7,6 +7,7 @@ import click
 from zlayer.cli.app.wait import wait_for_service
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
+from zlayer.cli.output import printable
 from zlayer.cli.parameters import DURATION, TargetType
 from zlayer.client.api_client import service_path
 from zlayer.client.target import Target
@@ -44,6 +45,8 @@ def scale(service: Target, replicas: int, if_revision: int | None, wait: bool, t
     """
     leaving = _list_leaving(service) if wait else []
     accepted = request_scale(service, replicas, "zlayer scale", if_revision=if_revision)
+    for warning in accepted.warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
     count = replicas
     if wait:
         count = wait_for_service(connect(), service, timeout_s=timeout, ignored=leaving).desired_replicas

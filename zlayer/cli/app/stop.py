@@ -13,6 +13,7 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES
 from zlayer.cli.families import see_also
+from zlayer.cli.output import printable
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION, SERVICE, TextType
 from zlayer.client.api_client import ApiError, deployment_path, service_path
 from zlayer.client.target import Target
@@ -41,7 +42,9 @@ def stop(service: str, part: str | None, wait: bool, timeout: float) -> None:
     name = service if part is None else f"{service}/{part}"
     services = [SERVICE.convert(name, None, None)] if "/" in name or "." in name else _running_services(name)
     first, *others = _dependents_first(services)
-    request_scale(first, 0, "zlayer stop", checks_all=bool(others))  # a refusal leaves all services running
+    # The first request checks all services, so a refusal leaves them all running
+    for warning in request_scale(first, 0, "zlayer stop", checks_all=bool(others)).warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
     for target in others:
         request_scale(target, 0, "zlayer stop")
     _report(services, "is stopped" if wait else "is stopping", timeout if wait else None)

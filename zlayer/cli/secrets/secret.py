@@ -11,7 +11,7 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.lazy import AliasGroup
-from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
+from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, printable
 from zlayer.cli.secrets.secret_input import PATH, read_bytes, read_value
 from zlayer.cli.secrets.secret_value import Value
 from zlayer.model.edge.dns_zones import SECRET_PREFIX as ZONE_PREFIX
@@ -217,6 +217,8 @@ def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
         text += f": zlayer secret grant {view.name} DEPLOYMENT"
     click.echo(text)
     _warn_of_previews(view)
+    for warning in view.warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
     for database in view.interrupted:
         click.echo(f"note: until the rollout has ended, new connections to the database {database} may fail", err=True)
     for database in view.locked_out:

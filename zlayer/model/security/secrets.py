@@ -121,6 +121,7 @@ class SecretView(msgspec.Struct, frozen=True, kw_only=True):
     is_changed: bool = False  # this request created a new version
     locked_out: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of previews' databases that keep the former value
     interrupted: tuple[str, ...] = ()  # the same of databases that may refuse connections while this change rolls out
+    warnings: tuple[str, ...] = ()  # about data outside of volumes that this change deletes
 
 
 def refuse_shared_secret(secret: SecretView, deployment: str) -> ConflictError:
