@@ -96,9 +96,10 @@ class LossNotConfirmedError(ConflictError):
 
 
 class FilesNotKeptError(ConflictError):
-    """The revision would delete data that a service with the field `disposable` has written outside its volumes. Keep
-    the files in a volume, list them in that field, or give them up for one command by `--delete-files PATH`. `--yes`
-    does not apply. Nothing was changed."""
+    """The revision would delete data that a service with the field `disposable` has written outside its volumes, or
+    such a database of an app for whose Dockerfile `zlayer ship` wrote the file. Keep the files in a volume, list them
+    in that field, or give them up for one command by `--delete-files PATH`. `--yes` does not apply. Nothing was
+    changed."""
 
     code = "files-not-kept"
     files: tuple[str, ...] = ()  # the paths that a request has to give up

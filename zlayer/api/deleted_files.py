@@ -132,9 +132,8 @@ class FileCheck:
         return losses
 
     async def _find_losses(self, change: _Change, answers: Answers) -> list[DeletedFiles]:
-        name, losses = change.old.name, []
-        if risk := await self._find_risk(change, answers):
-            losses.append(DeletedFiles(kind="service", name=name, what=risk.what, fix=risk.fix, risk=risk))
+        name, risks = change.old.name, await self._find_risks(change, answers)
+        losses = (DeletedFiles(kind="service", name=name, what=risk.what, fix=risk.fix, risk=risk) for risk in risks)
         return [*losses, *self._describe_unchecked(name, answers.values())]
 
     def _list_running(self) -> dict[str, list[AllocationView]]:
@@ -170,7 +169,8 @@ class FileCheck:
             answers[number] = _combine(answers[number], answer) if number in answers else answer  # during an update
         return answers
 
-    async def _find_risk(self, change: _Change, answers: Answers) -> FilesAtRisk | None:
+    async def _find_risks(self, change: _Change, answers: Answers) -> list[FilesAtRisk]:
+        """Return the loss that is refused, and the one that gets a warning, as far as they exist."""
         name = change.old.name
         holders: dict[DataPath, set[int]] = {}
         for number, answer in answers.items():
@@ -190,11 +190,21 @@ class FileCheck:
             elif step := await self._find_obstacle(change, volume, numbers):
                 obstacles.append(Remedy(files=files, manual_step=step))
         if not lost and not obstacles:
-            return None
-        remedies = (*self._plan_remedies(change, lost), *obstacles)
-        risk = describe_risk(self._after.name, change.new or change.old, remedies)
-        is_refused = change.disposable is not None and not self._only_warns
-        return msgspec.structs.replace(risk, is_refused=is_refused, is_removed=change.new is None)
+            return []
+        remedies, risks = (*self._plan_remedies(change, lost), *obstacles), []
+        for is_refused in (True, False):
+            if chosen := [one for one in remedies if self._is_guarded(change, one.files) == is_refused]:
+                risk = describe_risk(self._after.name, change.new or change.old, chosen)
+                risks.append(msgspec.structs.replace(risk, is_refused=is_refused, is_removed=change.new is None))
+        return risks
+
+    def _is_guarded(self, change: _Change, files: DataPath) -> bool:
+        if self._only_warns or change.disposable is not None:
+            return not self._only_warns
+        if not (files.has_database and change.old.image.name.startswith(BUILT_REGISTRY)):
+            return False
+        origins = self._deps.admission.describe_origins(self._before)[0].origins
+        return origins is not None and origins.guards_databases
 
     def _plan_remedies(self, change: _Change, lost: Sequence[DataPath]) -> Sequence[Remedy]:
         service = change.new or change.old

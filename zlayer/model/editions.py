@@ -88,6 +88,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "StandbyRecord.mark": 6,  # an older leader would never end the hold of a database
         "Endpoint.http3": 7,
         "Origins.guesses": 7,
+        "Origins.guards_databases": 7,
         **dict.fromkeys(("Service.replaced", "Deployment.reaches", "Deployment.overridden"), 7),
         **dict.fromkeys(("StoredVariable.reach", "StoredVariable.former"), 7),
     }

@@ -49,6 +49,9 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     consents: tuple[str, ...] = ()  # only in a request: hashes of the outside paths that the sender has agreed to send
     insertions: Insertions | None = None  # None: no compose project, or a sender of release 0.6.0 or earlier
     guesses: int = 0  # the edition of the release whose guesses made the deployment; 0: 0.6.0 or earlier, or none
+    # The deployment began with a file that `ship` wrote for a Dockerfile. Its built services then lose no database
+    # outside of volumes unasked, also without `disposable`
+    guards_databases: bool = False
 
     @property
     def given_secrets(self) -> set[str]:

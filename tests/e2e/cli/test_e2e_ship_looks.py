@@ -138,6 +138,31 @@ def test_a_fresh_checkout_keeps_the_database_of_the_first_ship_or_stops(server: 
     server.type(tmp_path, "down", "fresh")
 
 
+def test_an_own_dockerfile_loses_its_database_only_on_purpose(server: AppServer, tmp_path: Path) -> None:
+    stores = [Store("wal", "notes.db")]
+    files = {
+        "Dockerfile": "FROM node:22-slim\nWORKDIR /app\nCOPY . .\nENV PORT=80\nEXPOSE 80\nCMD exec node server.js\n"
+    }
+    app = ShippedApp(server, tmp_path / "first/own", stores, files)
+    assert "are refused" in app.first_output
+    app.add_record()
+    for words in (("env", "set", "own", "LEVEL=debug"), ("restart", "own"), ("stop", "own")):
+        assert "--delete-files /app/notes.db" in server.type(app.folder, *words, code=1)
+    fresh = write_app(tmp_path / "second/own", make_files(stores) | files | {"later.txt": "new"})
+    ship = ("ship", "--yes", "--host", "own.example.com")
+    assert "nothing was deployed" in server.type(fresh, *ship, code=1)
+    app.check()
+    server.type(fresh, *ship, "--delete-files", "/app/notes.db")
+    app.records.clear()
+    (fresh / "later.txt").write_text("newer")
+    app.add_record()
+    follow_advice(fresh, server.type(fresh, "ship", code=1), "Dockerfile")
+    server.type(fresh, "ship")
+    server.type(fresh, "restart", "own")
+    app.check()
+    server.type(fresh, "down", "own")
+
+
 def write_server(folder: Path, code: str) -> Path:
     files = {".nvmrc": "22\n", "package.json": package(scripts={"start": "node main.js"}), "main.js": code}
     return write_app(folder, files)

@@ -144,3 +144,27 @@ async def test_without_disposable_a_request_warns_of_a_database(
         accepted = await api.request(method, f"/api/v1/{route}", body)
         assert accepted.status in (200, 201)
         assert ("/app.db" in warnings(accepted), "sessions" in warnings(accepted)) == (True, False)
+
+
+BUILT = UNGUARDED.replace("registry.test/web", "zlayer.local/shop/web")
+
+
+async def ship_own_image(api: ControlPlane) -> None:
+    accepted = await api.request("POST", "/api/v1/deployments", {"spec": BUILT, "origins": {"guards_databases": True}})
+    assert accepted.status == 201, accepted.body
+    await api.until(lambda: api.deployments.get("shop").status == "ready")
+
+
+@pytest.mark.parametrize(
+    ("method", "route", "body"), [*REPLACING, ("POST", "deployments", {"spec": BUILT.replace("web:v1", "web:v2")})]
+)
+async def test_a_new_app_with_a_dockerfile_is_refused_only_for_its_database(
+    tmp_path: Path, method: str, route: str, body: object
+) -> None:
+    async with serving(tmp_path) as api:
+        await prepare_files(api, DATABASE, SESSIONS)
+        await ship_own_image(api)
+        refused = await api.request(method, f"/api/v1/{route}", body)
+        assert (refused.status, refused.json["files"]) == (409, ["/app.db"])
+        accepted = await api.request(method, f"/api/v1/{route}?delete_files=/app.db", body)
+        assert (accepted.status in (200, 201), "/app.db" in warnings(accepted)) == (True, False)

@@ -118,14 +118,14 @@ def _write_places(paths: list[str]) -> str:
     return f"module.exports = {json.dumps([list(path) for path in paths])};\n"
 
 
-def follow_advice(folder: Path, output: str) -> None:
+def follow_advice(folder: Path, output: str, build_file: str = "zlayer.Dockerfile") -> None:
     """Paste the lines that keep the files of `web`, and change the app's paths where the output says so."""
     advice = output.partition("To keep them")[2].partition("If each deploy")[0]
     lines, file = re.findall(r"(?m)^    (\S.*)", advice), folder / "zlayer.yaml"
     assert lines, output
     for line in lines:
         if line.startswith("RUN "):
-            with (folder / "zlayer.Dockerfile").open("a") as dockerfile:
+            with (folder / build_file).open("a") as dockerfile:
                 dockerfile.write(f"{line}\n")
         elif line.startswith("- "):
             text = file.read_text()

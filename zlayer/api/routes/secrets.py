@@ -46,7 +46,7 @@ class SecretRoutes(Controller):
 
         Omitted fields stay unchanged. 201 for a new version; services that use the secret are then updated by a
         rollout. 409 when one of them could not start with it, or when a database would keep the former password;
-        409 `files-not-kept` when that rollout would delete data of a service with `disposable`.
+        409 `files-not-kept` when that rollout would delete guarded data outside of volumes.
         """
         warnings: list[str] = []
 

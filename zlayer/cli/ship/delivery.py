@@ -245,6 +245,7 @@ class Delivery:
             own_files=tuple(sorted(own_files)),
             contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
             guesses=self.source.guesses or (view.origins or Origins()).guesses,
+            guards_databases=self.source.guards_databases(self._deployed),
             paths=files.records if files is not None else {},
             project=name_project(self.source.folder) if values is not None else (),
         )

@@ -14,6 +14,7 @@ from zlayer.config import SpecLimits
 from zlayer.errors import InvalidError
 from zlayer.model.api import CONVERTED, DeployRequest
 from zlayer.model.deployment import Deployment
+from zlayer.model.editions import INTRODUCED_IN
 from zlayer.spec import Parsed, parse
 
 if TYPE_CHECKING:  # slow to import, and only compose projects need them
@@ -22,6 +23,9 @@ if TYPE_CHECKING:  # slow to import, and only compose projects need them
 
 FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
 KEEP_FILES = "keep_files"
+# The first line of a file that is written for a Dockerfile. No earlier release wrote it, so no script relies on a
+# deployment of such a file to delete a database
+OWN_IMAGE_HEADER = "# `zlayer ship` wrote this file for your Dockerfile; you can edit it."
 
 
 class CorrectedError(Exception):
@@ -89,6 +93,13 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     def name_own_file(self, name: str) -> str:
         """Return the name of the file that the environment reads in place of one with variables or a secret."""
         return f"{name}.{self.environment}" if self.environment else name
+
+    def guards_databases(self, deployed: Deployed) -> bool:
+        """Return `Origins.guards_databases`. A deployment keeps the value of its first revision."""
+        if deployed.is_running:
+            return deployed.view.origins is not None and deployed.view.origins.guards_databases
+        is_known = deployed.view.edition >= INTRODUCED_IN["Origins.guards_databases"]
+        return is_known and self.text.startswith(OWN_IMAGE_HEADER)
 
     @property
     def folder(self) -> Path:

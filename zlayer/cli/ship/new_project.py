@@ -27,6 +27,7 @@ def complete_project(project: NewProject, reading: Reading) -> Source:
 
     def write() -> Source:
         text = write_plain({"version": "v1", "deployment": name, "services": project.services}, is_short=True)
+        text = f"{project.header}\n{text}" if project.header else text
         return Source(path, text, reading.file, remarks, files={path: text, **project.files})
 
     if client is None:

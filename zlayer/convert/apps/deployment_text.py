@@ -15,15 +15,16 @@ from zlayer.spec.flow import quote_text, to_flow_style
 
 NO_VALUE = "  # not in .env"
 RECREATE = "update: {strategy: recreate}"
+_HEADER = "# `zlayer ship` wrote this file once; you can edit it."
 _MAX_ENDPOINT_CHARS = 15
 _SCHEDULER = re.compile(r"\b(beat|clock|scheduler|cron)\b| -B\b")
 
 Endpoints = Sequence[Mapping[str, object]]
 
 
-def write_deployment(plan: Plan, name: str, endpoints: Endpoints) -> str:
+def write_deployment(plan: Plan, name: str, endpoints: Endpoints, header: str = _HEADER) -> str:
     """Return the deployment file. The last of the public `endpoints` has the project's own address."""
-    lines = ["# `zlayer ship` wrote this file once; you can edit it.", "version: v1", f"deployment: {quote_text(name)}"]
+    lines = [header, "version: v1", f"deployment: {quote_text(name)}"]
     if any(planned.app.runtime.site is None for planned in plan.apps):
         lines.append("expand: true  # replaces $R:NAME by a generated secret, and ${URL:SERVICE} by an address")
     services: dict[str, list[str]] = {}

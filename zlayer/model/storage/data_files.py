@@ -57,7 +57,7 @@ class FilesAtRisk(msgspec.Struct, frozen=True, kw_only=True):
     deployment: str
     service: str
     remedies: tuple[Remedy, ...]
-    is_refused: bool = False  # the service has `disposable`, so the server refuses the revision
+    is_refused: bool = False  # by `disposable` or `Origins.guards_databases`, the server refuses the revision
     is_removed: bool = False  # the revision lacks the service
     disposable: tuple[str, ...] = ()  # the present paths of that field
     has_volumes: bool = False

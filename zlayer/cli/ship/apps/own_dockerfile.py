@@ -8,7 +8,7 @@ from zlayer.cli.ship.apps.first_ship import add_secrets, describe_endpoints, rea
 from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.apps.kept_guesses import keeps_guesses, record_guesses
 from zlayer.cli.ship.deployed import Deployed, read_deployed
-from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.deployment_file import FILE, OWN_IMAGE_HEADER, Source
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.volumes.kept_volumes import read_mounted
 from zlayer.client.api_client import ApiClient
@@ -58,7 +58,7 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     keys = {secret: value for secret, value in keys.items() if secret not in values.stored}
     plan = plan_apps(layout, lambda _: values._replace(stored=(*values.stored, *keys)))
     endpoints, remarks = describe_endpoints(reading, plan, name)
-    path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
+    path, text = folder.path / FILE, write_deployment(plan, name, endpoints, OWN_IMAGE_HEADER)
     remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
     source = Source(
         path, text, file, remarks, deployed=deployed, files={path: text}, guesses=record_guesses(folder.project)

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from zlayer.base.files import decode_text
-from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, Source, check_is_new
+from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, OWN_IMAGE_HEADER, Source, check_is_new
 from zlayer.cli.ship.kinds.kind import NewProject, Reading
 from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
 from zlayer.cli.ship.orders import DOCKERFILES
@@ -47,7 +47,7 @@ def read(reading: Reading) -> Source | NewProject | None:
         service["volumes"] = [{"name": name, "target": path} for name, path in volumes.items()]
     if (folder / ".env").is_file():
         remarks += (_UNUSED_DOTENV,)
-    return NewProject(folder=folder, services={SERVICE: service}, remarks=remarks)
+    return NewProject(folder=folder, services={SERVICE: service}, remarks=remarks, header=OWN_IMAGE_HEADER)
 
 
 def _is_dockerfile(path: Path) -> bool:

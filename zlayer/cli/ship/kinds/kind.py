@@ -39,6 +39,7 @@ class NewProject(msgspec.Struct, frozen=True, kw_only=True):
     services: dict[str, dict[str, Any]]  # as in that file; the first one has the public endpoint
     files: Mapping[Path, str] = {}  # further files to write
     remarks: tuple[str, ...] = ()
+    header: str = ""  # a comment for the first line of that file
 
 
 class Kind(Protocol):

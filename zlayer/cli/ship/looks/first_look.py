@@ -94,6 +94,10 @@ class FirstLook:
             raise correct(texts, self._dialog, describe_keeping(databases))
         for risk in risks:
             self._dialog.say(f"warning: {risk.what}; {risk.fix}")
+        if any(risk.is_refused for risk in databases):
+            self._dialog.say(
+                "          While the database is in no volume, ship, restart, stop and env set are refused."
+            )
 
     def _follow_replica(self, accepted: DeploymentDetails, service: str, show: Show) -> Iterator[ReplicaView]:
         """Yield the service's replica once a second while it runs and is not ready."""
