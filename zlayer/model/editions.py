@@ -89,6 +89,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Endpoint.http3": 7,
         "Origins.guesses": 7,
         "Origins.guards_databases": 7,
+        "Origins.stated_ports": 7,
         **dict.fromkeys(("Service.replaced", "Deployment.reaches", "Deployment.overridden"), 7),
         **dict.fromkeys(("StoredVariable.reach", "StoredVariable.former"), 7),
     }

@@ -52,6 +52,7 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # The deployment began with a file that `ship` wrote for a Dockerfile. Its built services then lose no database
     # outside of volumes unasked, also without `disposable`
     guards_databases: bool = False
+    stated_ports: tuple[int, ...] | None = None  # by the Dockerfile or code from which `ship` wrote the file
 
     @property
     def given_secrets(self) -> set[str]:

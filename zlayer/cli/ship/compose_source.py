@@ -11,6 +11,8 @@ from typing import NamedTuple
 import click
 import msgspec
 
+from zlayer.cli.ship.addresses.kept_addresses import has_hosts, list_compose_hosts
+from zlayer.cli.ship.compose_section import replace_compose, write_compose
 from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
@@ -90,7 +92,8 @@ def read_compose_source(
     if (project := _find_project(file, text, is_deployed=client is not None)) is None:
         return None
     reader = _ProjectReader(project, client, target, dialog)
-    hosts = find_hosts(project.made_from is not None) if find_hosts is not None else ()
+    needs_host = project.made_from is not None and not has_hosts(reader.deployed)
+    hosts = find_hosts(needs_host) if find_hosts is not None else ()
     is_first = project.made_from is not None and client is not None and not reader.deployed.is_running
     if is_first and find_hosts is not None and client is not None and client.is_remote:
         project = _choose_override(project, dialog)
@@ -146,11 +149,15 @@ class _ProjectReader:
             deployed=self.deployed,
             compose_files=project.files,
         )
-        parse = cache(partial(short.parse_text, project.text or header + _write_compose(compose)))
+        parse = cache(partial(short.parse_text, project.text or header + write_compose(compose)))
         if not _services_in(project.text):  # they could hide a mistake for which the conversion removes a field
             direct = msgspec.structs.replace(direct, is_valid=lambda text: not parse(text).errors)
         run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
         converted = run(moves_passwords=True)
+        may_keep_hosts = project.made_from is not None and not hosts
+        if may_keep_hosts and (running := tuple(list_compose_hosts(self.deployed, parse(converted.text).deployment))):
+            run = partial(run, hosts=running)
+            converted = run(moves_passwords=True)
         if removed := choose_removed(converted.values, self.deployed, folder, self._dialog, short.name_own_file):
             run = partial(run, direct=msgspec.structs.replace(direct, origins=without_values(origins, removed)))
             converted = run(moves_passwords=True)
@@ -160,11 +167,11 @@ class _ProjectReader:
         own, remarks = project.text, list[str]()
         if project.made_from is not None:
             requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
-            section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
+            section = write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
             own = header + section
             remarks += self._check_images(project.made_from, converted.needs, parse(converted.text))
         elif tuple(hosts.values()) != compose.hosts:
-            own = _replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
+            own = replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
         short = msgspec.structs.replace(short, own_text=own, files={project.path: own} if own != project.text else {})
 
         def complete(result: Converted) -> Source:
@@ -437,26 +444,6 @@ def _find_quoted_passwords(services: Collection[Service]) -> set[str]:
     at the end of a password's file, so the text must not have it."""
     passwords = {secret_in(value) for one in map(find_database, services) if one for value in one.passwords.values()}
     return passwords & {name for service in services for name in service.text_secrets}
-
-
-def _write_compose(compose: Compose) -> str:
-    fields = {name: list(value) for name, value in msgspec.structs.asdict(compose).items() if value}
-    return write_plain({"compose": fields if len(fields) > 1 else fields["files"]}, is_short=True)
-
-
-def _replace_compose(text: str, compose: Compose, path: Path) -> str:
-    """Return the file with another value of `compose`. Its other lines stay as they are. Raises InvalidError."""
-    lines = text.splitlines(keepends=True)
-    start = next((number for number, line in enumerate(lines) if line.startswith("compose:")), None)
-    if start is None:
-        fix = f"write in it, below compose: hosts: [{', '.join(compose.hosts)}]"
-        raise InvalidError(f"the host cannot be added to {path}", why="no line starts with `compose:`", fix=fix)
-    end = start + 1
-    for number, line in enumerate(lines[end:], end):
-        if line[:1].isalpha() or line[:1] in "\"'.":
-            break
-        end = number + 1 if line.strip() and not line.lstrip().startswith("#") else end
-    return "".join((*lines[:start], _write_compose(compose), *lines[end:]))
 
 
 def _with_secret_files(converted: Converted, read: Reader) -> Converted:

@@ -240,12 +240,14 @@ class Delivery:
         own_files = {*(values.origins.own_files if values else ()), *(files.production.own if files else ())}
         root = find_root(self.source.folder)
         contexts = {short_hash(os.path.relpath(path, root)) for path in self._contexts.values()}
+        stated = self.source.stated_ports
         origins = replace(
             self._origins,
             own_files=tuple(sorted(own_files)),
             contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
             guesses=self.source.guesses or (view.origins or Origins()).guesses,
             guards_databases=self.source.guards_databases(self._deployed),
+            stated_ports=(view.origins or Origins()).stated_ports if stated is None else stated,
             paths=files.records if files is not None else {},
             project=name_project(self.source.folder) if values is not None else (),
         )

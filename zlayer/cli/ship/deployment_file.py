@@ -45,6 +45,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     files: Mapping[Path, str] = {}  # the texts that `zlayer ship` writes into the project
     is_guessed: bool = False  # `files` stay after a failed build, so that the user can correct them
     guesses: int = 0  # see `Origins`; 0: the deployment keeps its value
+    stated_ports: tuple[int, ...] | None = None  # see `Origins`; None: the deployment keeps its value
     may_be_worker: bool = False  # only its start command suggests that the new app is a web server
     # Of a compose project:
     own_text: str = ""  # the short file at `path`. `text` has the converted services, too

@@ -4,6 +4,8 @@ import importlib
 from pathlib import Path
 from typing import NamedTuple, cast
 
+from msgspec.structs import replace
+
 from zlayer.base.files import decode_text
 from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.deployment_file import FILE, Source
@@ -62,6 +64,11 @@ def read_project(reading: Reading) -> Source:
         from zlayer.cli.ship.new_project import complete_project  # slow to import
 
         project = complete_project(project, reading)
+    if project.made_from is not None and project.deployed is not None and project.deployed.is_running:
+        from zlayer.cli.ship.addresses.kept_addresses import describe_hosts  # slow to import
+
+        is_given = reading.find_hosts is not None and bool(reading.find_hosts(False))
+        project = replace(project, remarks=(*project.remarks, *describe_hosts(project, is_given=is_given)))
     for remark in project.remarks:
         reading.dialog.say(remark)
     return project

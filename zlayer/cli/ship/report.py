@@ -10,7 +10,7 @@ from zlayer.base.units import format_rounded_duration
 from zlayer.cli.app.certificate_warnings import certified_endpoints, wait_for_certificates, warn_of_certificates
 from zlayer.cli.output import printable
 from zlayer.cli.public_address import public_addresses
-from zlayer.cli.ship.address_site import working_addresses
+from zlayer.cli.ship.addresses.address_site import working_addresses
 from zlayer.cli.ship.site_check import site_warnings
 from zlayer.client.api_client import ApiClient
 from zlayer.model.api import DeploymentDetails, DeploymentProgress

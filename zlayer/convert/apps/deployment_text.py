@@ -194,7 +194,8 @@ class _AppServices:
         """The server replaces no reference in the arguments of a build."""
         if not self._endpoints:
             return value
-        protocol, host = self._endpoints[-1]["protocol"], str(self._endpoints[-1].get("host", "localhost"))
+        protocol, hosts = self._endpoints[-1]["protocol"], self._endpoints[-1].get("host", "localhost")
+        host = str(hosts[0] if isinstance(hosts, list) else hosts)
         return value.replace(OWN_URL, f"{protocol}://{host}").replace(OWN_HOST, host)
 
     def _write_process(self, name: str) -> Iterator[str]:

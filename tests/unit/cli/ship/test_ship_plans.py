@@ -9,7 +9,7 @@ from rig.cli.drawn_projects import Drawn, draw_project
 from rig.cli.source_apps import write_app
 from rig.seeds import choose_seed
 
-from zlayer.cli.ship.address_site import ENDPOINT
+from zlayer.cli.ship.addresses.address_site import ENDPOINT
 from zlayer.cli.ship.apps import first_ship
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog

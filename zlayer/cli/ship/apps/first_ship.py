@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from zlayer import __version__
 from zlayer.cli.public_address import host_from_here, public_addresses
-from zlayer.cli.ship.address_site import add_address_site
+from zlayer.cli.ship.addresses.address_site import add_address_site
+from zlayer.cli.ship.addresses.kept_addresses import choose_port
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder
 from zlayer.cli.ship.apps.former_files import warn_of_stale_cache
 from zlayer.cli.ship.apps.kept_guesses import describe_kept, keeps_guesses, record_guesses
@@ -56,8 +57,9 @@ def read_new_app(reading: Reading, marker: str) -> Source:
     folder.project.keeps_guesses = keeps_guesses(deployed)
     layout = _choose_layout(folder.project, marker, deployed, reading.dialog, is_single=is_single)
     plan = plan_apps(layout, partial(read_values, folder, name, deployed, reading.dialog))
-    plan = _complete_plan(plan, reading, guards_files=client is None or may_guard_files(deployed))
-    endpoints, remarks = describe_endpoints(reading, plan, name)
+    stated = [planned.app.runtime.port for planned in plan.apps if planned.app.runtime.site is None][:1]
+    plan = _complete_plan(plan, reading, deployed, guards_files=client is None or may_guard_files(deployed))
+    endpoints, remarks = describe_endpoints(reading, plan, name, deployed)
     path, text = folder.path / FILE, write_deployment(plan, name, endpoints)
     written, remarks = {path: text}, (*describe_plan(plan), *remarks)
     values = partial(read_values, folder, name, deployed, reading.dialog)
@@ -69,7 +71,7 @@ def read_new_app(reading: Reading, marker: str) -> Source:
             remarks += tuple(f"warning: {text}" for text in warn_of_stale_cache(planned.project.read(DOCKERFILE)))
     made_from = reading.file if is_single else reading.file / (marker or plan.apps[0].project.folder.partition("/")[0])
     source = Source(path, text, made_from, remarks, deployed=deployed, files=written, is_guessed=True)
-    source = replace(source, guesses=record_guesses(folder.project))
+    source = replace(source, guesses=record_guesses(folder.project), stated_ports=tuple(stated))
     return add_secrets(
         replace(source, may_be_worker=len(plan.apps) == 1 and plan.apps[0].app.may_be_worker), plan.secrets
     )
@@ -164,23 +166,25 @@ def read_values(root: AppFolder, deployment: str, deployed: Deployed, dialog: Di
     return Values(deployment, local, deployed.view.secrets, may_copy, may_connect, inherited)
 
 
-def _complete_plan(plan: Plan, reading: Reading, *, guards_files: bool) -> Plan:
+def _complete_plan(plan: Plan, reading: Reading, deployed: Deployed, *, guards_files: bool) -> Plan:
     """Add what depends on the server and the options. `--port` is that of the first server."""
     apps, has_port = [], False
     for planned in plan.apps:
         app = planned.app
         if app.runtime.site is None:
-            port = app.runtime.port if has_port else reading.find_port([app.runtime.port])
+            port = app.runtime.port if has_port else choose_port(reading, deployed, [app.runtime.port])
             app, has_port = replace(app, runtime=replace(app.runtime, port=port), guards_files=guards_files), True
         apps.append(planned._replace(app=app))
     return plan._replace(apps=apps)
 
 
-def describe_endpoints(reading: Reading, plan: Plan, name: str) -> tuple[list[dict[str, Any]], tuple[str, ...]]:
+def describe_endpoints(
+    reading: Reading, plan: Plan, name: str, deployed: Deployed
+) -> tuple[list[dict[str, Any]], tuple[str, ...]]:
     """Return the public endpoints, and remarks. Raises InvalidError, ConflictError."""
     if not any(WEB in planned.services and planned.paths for planned in plan.apps):
         return [], ()
-    client, endpoints = reading.client, [describe_endpoint(reading) | {"expose": "public"}]
+    client, endpoints = reading.client, [describe_endpoint(reading, deployed) | {"expose": "public"}]
     remarks = add_address_site(client, endpoints) if client is not None else ()
     address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
     variables = (planned.app.variables for planned in plan.apps)

@@ -1,7 +1,7 @@
 """The first ship of an app with a Dockerfile: offers the workers and the data that its other files declare."""
 
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.apps.first_ship import add_secrets, describe_endpoints, read_values
@@ -26,9 +26,9 @@ from zlayer.convert.dockerfile import read_stages
 from zlayer.errors import InvalidError, SpecError
 
 
-def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
+def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source | tuple[str, ...]:
     """Return the project with all that it declares, if a user at a terminal wants that; else warnings that name what is
-    unused. Raises ZlayerError."""
+    unused. `stated`: the ports of `EXPOSE`. Raises ZlayerError."""
     file, client, dialog = reading.file, reading.client, reading.dialog
     stages = read_stages(decode_text(file.read_bytes(), errors="replace"))
     path = file.absolute().parent.resolve()
@@ -57,11 +57,18 @@ def offer_declared(reading: Reading, port: int) -> Source | tuple[str, ...]:
     }
     keys = {secret: value for secret, value in keys.items() if secret not in values.stored}
     plan = plan_apps(layout, lambda _: values._replace(stored=(*values.stored, *keys)))
-    endpoints, remarks = describe_endpoints(reading, plan, name)
+    endpoints, remarks = describe_endpoints(reading, plan, name, deployed)
     path, text = folder.path / FILE, write_deployment(plan, name, endpoints, OWN_IMAGE_HEADER)
     remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
     source = Source(
-        path, text, file, remarks, deployed=deployed, files={path: text}, guesses=record_guesses(folder.project)
+        path,
+        text,
+        file,
+        remarks,
+        deployed=deployed,
+        files={path: text},
+        guesses=record_guesses(folder.project),
+        stated_ports=tuple(stated),
     )
     return add_secrets(source, {**plan.secrets, **keys})
 

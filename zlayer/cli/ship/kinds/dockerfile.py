@@ -6,9 +6,10 @@ from collections.abc import Collection
 from pathlib import Path
 
 from zlayer.base.files import decode_text
+from zlayer.cli.ship.addresses.kept_addresses import choose_port
 from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, OWN_IMAGE_HEADER, Source, check_is_new
 from zlayer.cli.ship.kinds.kind import NewProject, Reading
-from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
+from zlayer.cli.ship.new_project import SERVICE, describe_endpoint, read_deployed_folder
 from zlayer.cli.ship.orders import DOCKERFILES
 from zlayer.convert import exposed_ports
 from zlayer.convert.apps.languages import BY_MARKER
@@ -33,12 +34,13 @@ def read(reading: Reading) -> Source | NewProject | None:
         return None
     check_is_new(file)
     build = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
-    endpoint = describe_endpoint(reading)  # refuses a wrong host before the search for the port builds the image
-    port, remarks = reading.find_port(exposed_ports(file.read_bytes())), tuple[str, ...]()
+    deployed, stated = read_deployed_folder(reading, folder), exposed_ports(file.read_bytes())
+    endpoint = describe_endpoint(reading, deployed)  # refuses a wrong host before the search for a port builds
+    port, remarks = choose_port(reading, deployed, stated), tuple[str, ...]()
     if any((folder / name).is_file() for name in _DECLARING_FILES):
         from zlayer.cli.ship.apps.own_dockerfile import offer_declared  # slow to import
 
-        if isinstance(offered := offer_declared(reading, port), Source):
+        if isinstance(offered := offer_declared(reading, port, stated), Source):
             return offered
         remarks = offered
     endpoint |= {"port": port, "expose": "public"}
@@ -47,7 +49,14 @@ def read(reading: Reading) -> Source | NewProject | None:
         service["volumes"] = [{"name": name, "target": path} for name, path in volumes.items()]
     if (folder / ".env").is_file():
         remarks += (_UNUSED_DOTENV,)
-    return NewProject(folder=folder, services={SERVICE: service}, remarks=remarks, header=OWN_IMAGE_HEADER)
+    return NewProject(
+        folder=folder,
+        services={SERVICE: service},
+        remarks=remarks,
+        deployed=deployed,
+        stated_ports=tuple(stated),
+        header=OWN_IMAGE_HEADER,
+    )
 
 
 def _is_dockerfile(path: Path) -> bool:

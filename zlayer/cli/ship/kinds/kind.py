@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import msgspec
 
 from zlayer.base.files import decode_text
+from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.client.api_client import ApiClient
@@ -39,6 +40,8 @@ class NewProject(msgspec.Struct, frozen=True, kw_only=True):
     services: dict[str, dict[str, Any]]  # as in that file; the first one has the public endpoint
     files: Mapping[Path, str] = {}  # further files to write
     remarks: tuple[str, ...] = ()
+    deployed: Deployed = msgspec.field(default_factory=Deployed)
+    stated_ports: tuple[int, ...] | None = None  # see `Origins`
     header: str = ""  # a comment for the first line of that file
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from zlayer.cli.images.folder_image import list_site
 from zlayer.cli.ship.deployment_file import FILE, Source, read_text
 from zlayer.cli.ship.kinds.kind import NewProject, Reading
-from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
+from zlayer.cli.ship.new_project import SERVICE, describe_endpoint, read_deployed_folder
 from zlayer.cli.ship.site_core import FALLBACK_PAGE, find_fallback, find_immutable
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
@@ -38,11 +38,13 @@ def read(reading: Reading) -> Source | NewProject | None:
     site = reading.file.parent
     project = find_project(site)
     if not (file := project / FILE).exists():
-        static, endpoint = describe_site(site, project), describe_endpoint(reading) | {"expose": "public"}
+        static, deployed = describe_site(site, project), read_deployed_folder(reading, project)
+        endpoint = describe_endpoint(reading, deployed) | {"expose": "public"}
         return NewProject(
             folder=project,
             services={SERVICE: {"static": static, "endpoints": [endpoint]}},
             remarks=tuple(_check_site(site)),
+            deployed=deployed,
         )
     if is_published(site):
         return Source(file, read_text(file), environment=reading.environment, branch=reading.branch)

@@ -1,0 +1,122 @@
+"""A checkout without zlayer.yaml is shipped to a deployment that runs."""
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+import pytest
+from rig.cli.source_apps import HELLO, write_app
+
+from zlayer.cli.ship.apps.kept_guesses import GUESSES
+from zlayer.cli.ship.deployed import Deployed
+from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.cli.ship.reading import find_file, read_project
+from zlayer.client.api_client import ApiError
+from zlayer.errors import InvalidError
+from zlayer.model.origins import Origins, OriginsView
+from zlayer.model.storage.mounted_volumes import MountedVolumes
+
+Ship = Callable[..., Source]
+HOST = "shop.example.com"
+DOCKERFILE = {"Dockerfile": "FROM scratch\nEXPOSE 3000\n"}
+COMPOSE = {"compose.yaml": "services: {api: {image: api, ports: ['5000:5000']}, cache: {image: cache}}"}
+KINDS = {"dockerfile": DOCKERFILE, "compose": COMPOSE, "app": HELLO, "site": {"index.html": ""}}
+
+
+class Server:
+    """Answers the requests with which `ship` reads a deployment."""
+
+    is_remote = False
+
+    def __init__(self, running: Source | None, volumes: MountedVolumes) -> None:
+        origins = Origins(guesses=GUESSES, stated_ports=running.stated_ports) if running else None
+        view = OriginsView(
+            spec=running.text if running else "", origins=origins, edition=GUESSES, may_store_secrets=True
+        )
+        self._answers = {OriginsView: view, MountedVolumes: volumes}
+
+    def get(self, _path: str, kind: type, **_: object) -> object:
+        return self._answers[kind] if kind in self._answers else self.raw()
+
+    def raw(self, *_: object, **__: object) -> bytes:
+        raise ApiError(403, {"message": "not for this key"})
+
+
+@pytest.fixture
+def ship(tmp_path: Path) -> Ship:
+    """Return a function that reads a fresh checkout."""
+
+    def read(
+        files: Mapping[str, str],
+        running: Source | None = None,
+        hosts: Sequence[str] = (),
+        port: int = 0,
+        volumes: MountedVolumes | None = None,
+    ) -> Source:
+        def find_port(exposed: list[int]) -> int:
+            if not (port or exposed):
+                raise InvalidError("the port of the program is unknown")
+            return port or exposed[0]
+
+        def find_hosts(is_new: bool) -> Sequence[str]:
+            assert not (is_new and running and public(running)[0]), "a terminal would be asked for the host"
+            return hosts
+
+        checkout = write_app(tmp_path / str(len([*tmp_path.iterdir()])) / "shop", files)
+        client = Server(running, volumes or MountedVolumes())
+        return read_project(
+            Reading(file=find_file(checkout), client=client, find_hosts=find_hosts, find_port=find_port)
+        )
+
+    return read
+
+
+def public(source: Source) -> tuple[list[str], set[tuple[str, int]]]:
+    """Return the hosts, and the protocols and ports of the public endpoints."""
+    endpoints = [one for service in source.parse().services.values() for one in service.endpoints]
+    exposed = [one for one in endpoints if one.expose == "public"]
+    return [host for one in exposed for host in one.hosts], {(one.protocol, one.port) for one in exposed}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_host_stays_unless_the_option_names_another(ship: Ship, kind: str) -> None:
+    first = ship(KINDS[kind], hosts=[HOST])
+    second = ship(KINDS[kind], first)
+    assert (public(second), f"kept      the host {HOST}" in second.remarks) == (public(first), True)
+    moved = ship(KINDS[kind], first, ["new.example.com"])
+    assert public(moved)[0] == ["new.example.com"]
+    assert f"warning: shop no longer answers at {HOST}" in "\n".join(moved.remarks)
+
+
+def test_a_compose_service_keeps_its_hosts_at_a_new_port(ship: Ship) -> None:
+    first = ship(COMPOSE, hosts=[HOST, "www.example.com", "cache:81=cache.example.com"])
+    second = ship({"compose.yaml": COMPOSE["compose.yaml"].replace("5000", "8000")}, first)
+    assert public(second) == (public(first)[0], {("https", 8000), ("https", 81)})
+
+
+def test_the_labels_of_a_compose_service_decide_its_host(ship: Ship) -> None:
+    labelled = "services: {api: {image: api, expose: [80], labels: {traefik.http.routers.a.rule: 'Host(`HOST`)'}}}"
+    first = ship({"compose.yaml": labelled.replace("HOST", HOST)}, hosts=())
+    second = ship({"compose.yaml": labelled.replace("HOST", "new.example.com")}, first)
+    assert public(second)[0] == ["new.example.com"]
+
+
+@pytest.mark.parametrize("files", [DOCKERFILE, {"Dockerfile": "FROM scratch\n"}, HELLO])
+def test_a_chosen_port_stays_unless_the_option_names_another(ship: Ship, files: dict[str, str]) -> None:
+    first = ship(files, hosts=[HOST], port=8080)
+    assert public(ship(files, first))[1] == {("https", 8080)}
+    assert public(ship(files, first, port=9090))[1] == {("https", 9090)}
+
+
+def test_the_port_follows_a_changed_dockerfile(ship: Ship) -> None:
+    second = ship({"Dockerfile": "FROM scratch\nEXPOSE 4000\n"}, ship(DOCKERFILE, hosts=[HOST]))
+    assert public(second)[1] == {("https", 4000)}
+
+
+def test_only_a_new_deployment_of_a_written_file_guards_its_databases(ship: Ship) -> None:
+    source, new = ship(DOCKERFILE, hosts=[HOST]), Deployed(OriginsView(edition=GUESSES))
+    earlier = Deployed(OriginsView(edition=GUESSES, spec=source.text, origins=Origins()))
+    guarded = Deployed(OriginsView(edition=GUESSES, spec=source.text, origins=Origins(guards_databases=True)))
+    own_file = Source(source.path, source.text.partition("\n")[2])
+    assert [source.guards_databases(one) for one in (new, earlier, guarded)] == [True, False, True]
+    assert [own_file.guards_databases(one) for one in (new, guarded)] == [False, True]

@@ -1,0 +1,1 @@
+"""The hosts and ports of a deployment file that `zlayer ship` writes."""
