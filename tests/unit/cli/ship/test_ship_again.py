@@ -9,12 +9,14 @@ from rig.cli.source_apps import HELLO, write_app
 from zlayer.cli.ship.apps.kept_guesses import GUESSES
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.client.api_client import ApiError
 from zlayer.errors import InvalidError
+from zlayer.model.deployment import Volume
 from zlayer.model.origins import Origins, OriginsView
-from zlayer.model.storage.mounted_volumes import MountedVolumes
+from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, ServiceMount
 
 Ship = Callable[..., Source]
 HOST = "shop.example.com"
@@ -120,3 +122,39 @@ def test_only_a_new_deployment_of_a_written_file_guards_its_databases(ship: Ship
     own_file = Source(source.path, source.text.partition("\n")[2])
     assert [source.guards_databases(one) for one in (new, earlier, guarded)] == [True, False, True]
     assert [own_file.guards_databases(one) for one in (new, guarded)] == [False, True]
+
+
+WITH_DRIVER = DOCKERFILE | {
+    "requirements.txt": "flask\npsycopg2\nredis\n",
+    "app.py": 'app = Flask(__name__)\nos.environ["DATABASE_URL"], os.environ["REDIS_URL"]',
+}
+
+
+def mount(service: str, *files: str) -> MountedVolume:
+    entry = ServiceMount(service=service, is_built=service == "web", volume=Volume(name=service, target="/data"))
+    return MountedVolume(name=service, mounts=(entry,), files=files)
+
+
+def answer_at_terminal(monkeypatch: pytest.MonkeyPatch, *, answer: bool) -> list[str]:
+    """Return the list that gets the questions."""
+    questions: list[str] = []
+    monkeypatch.setattr(Dialog, "has_terminal", True)
+    monkeypatch.setattr("click.confirm", lambda question, **_: questions.append(question) or answer)
+    return questions
+
+
+@pytest.mark.parametrize(("files", "named"), [(("app.db",), "its present rows in app.db"), ((), "such as in SQLite")])
+def test_the_offer_of_a_database_says_that_the_present_rows_stay_behind(
+    ship: Ship, monkeypatch: pytest.MonkeyPatch, files: tuple[str, ...], named: str
+) -> None:
+    questions = answer_at_terminal(monkeypatch, answer=False)
+    first = ship(WITH_DRIVER, hosts=[HOST])
+    second = ship(WITH_DRIVER, first, volumes=MountedVolumes(volumes=(mount("web", *files),)))
+    assert ["an empty PostgreSQL" in question and named in question for question in questions] == [False, True]
+    assert [*second.parse().services] == ["web"]
+
+
+def test_an_accepted_redis_does_not_let_a_script_replace_sqlite(ship: Ship) -> None:
+    volumes = MountedVolumes(volumes=(mount("web", "app.db"), mount("redis")))
+    second = ship(WITH_DRIVER, ship(DOCKERFILE, hosts=[HOST]), volumes=volumes)
+    assert ("db" in second.parse().services, "rows in app.db" in " ".join(second.remarks)) == (False, True)

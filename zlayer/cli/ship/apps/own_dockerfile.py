@@ -11,7 +11,6 @@ from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, OWN_IMAGE_HEADER, Source
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.volumes.kept_volumes import read_mounted
-from zlayer.client.api_client import ApiClient
 from zlayer.convert import deployment_name
 from zlayer.convert.apps.deployment_text import write_deployment
 from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
@@ -24,6 +23,10 @@ from zlayer.convert.apps.values import Values
 from zlayer.convert.apps.variables import name_secret
 from zlayer.convert.dockerfile import read_stages
 from zlayer.errors import InvalidError, SpecError
+from zlayer.model.storage.data_files_core import SQLITE_SUFFIXES
+from zlayer.model.storage.mounted_volumes import MountedVolume
+
+_SQL_SERVICE = ENGINES["postgres"].service  # also that of MySQL
 
 
 def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source | tuple[str, ...]:
@@ -45,11 +48,18 @@ def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source
         return (f"warning: only {file.name} is used: {exc.what}",)
     if not (declared := ", ".join(_list_declared(unasked, file.name))):
         return ()
+    volumes = read_mounted(client, name).volumes if client is not None and unasked.databases else ()
+    stored = {mount.service for volume in volumes for mount in volume.mounts}
+    is_new_database = _SQL_SERVICE in unasked.databases.keys() - stored - deployed.services.keys()
+    sqlite = _list_sqlite_files(volumes) if is_new_database else []
+    loss = _describe_unused_rows(name, unasked, sqlite) if is_new_database and (sqlite or deployed.is_running) else ""
     # A fresh checkout keeps the database that a user has accepted
-    is_accepted = client is not None and _has_database(client, name, unasked)
+    is_accepted = not stored.isdisjoint(unasked.databases) and not sqlite
     if not (dialog.can_ask or is_accepted):
-        return (f"warning: not deployed: {declared}. Try: add them to {FILE}, or remove it and ship at a terminal",)
-    if not (dialog.is_plan or is_accepted) and not dialog.agrees(f"The project also declares {declared}. Add them?"):
+        fix = f"add them to {FILE}, or remove it and ship at a terminal"
+        return (f"warning: not deployed: {declared}.{loss} Try: {fix}",)
+    question = f"The project also declares {declared}.{loss} Add them?"
+    if not (dialog.is_plan or is_accepted) and not dialog.agrees(question):
         return ()
     values = read_values(folder, name, deployed, dialog, "")
     keys = {
@@ -73,10 +83,17 @@ def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source
     return add_secrets(source, {**plan.secrets, **keys})
 
 
-def _has_database(client: ApiClient, deployment: str, plan: Plan) -> bool:
-    """Return whether one of the plan's databases has a volume on the server."""
-    volumes = read_mounted(client, deployment).volumes if plan.databases else ()
-    return any(mount.service in plan.databases for volume in volumes for mount in volume.mounts)
+def _list_sqlite_files(volumes: Sequence[MountedVolume]) -> list[str]:
+    """Return the names of the SQLite databases at the top of the app's own volumes."""
+    own = (volume for volume in volumes if any(mount.is_built for mount in volume.mounts))
+    return [name for volume in own for name in volume.files or () if name.endswith(SQLITE_SUFFIXES)]
+
+
+def _describe_unused_rows(deployment: str, plan: Plan, sqlite: Sequence[str]) -> str:
+    """Return a sentence, after a space, about what a first database server means for an app that has data."""
+    rows = f"its present rows in {', '.join(sqlite)} (SQLite)" if sqlite else "any present rows, such as in SQLite,"
+    title = ENGINES[plan.databases[_SQL_SERVICE].engine].title
+    return f" With them, {deployment} would get an empty {title}: {rows} would no longer be used, and are not copied."
 
 
 def _list_declared(plan: Plan, dockerfile: str) -> Iterator[str]:
