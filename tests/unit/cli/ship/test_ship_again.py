@@ -158,3 +158,23 @@ def test_an_accepted_redis_does_not_let_a_script_replace_sqlite(ship: Ship) -> N
     volumes = MountedVolumes(volumes=(mount("web", "app.db"), mount("redis")))
     second = ship(WITH_DRIVER, ship(DOCKERFILE, hosts=[HOST]), volumes=volumes)
     assert ("db" in second.parse().services, "rows in app.db" in " ".join(second.remarks)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("files", "line"),
+    [
+        ({"alembic.ini": ""}, "release: [alembic, upgrade, head]"),
+        ({"manage.py": ""}, "release: [python, manage.py, migrate]"),
+        ({"prisma/migrations/0_init/migration.sql": ""}, "release: [npx, prisma, migrate, deploy]"),
+        ({"alembic.ini": "", "boot.sh": "alembic upgrade head"}, ""),
+        ({"alembic.ini": "", "Procfile": "release: make tables"}, ""),
+        ({}, ""),
+    ],
+)
+def test_migrations_that_nothing_runs_get_a_hint(
+    ship: Ship, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], line: str
+) -> None:
+    answer_at_terminal(monkeypatch, answer=True)
+    dockerfile = {"Dockerfile": f"{DOCKERFILE['Dockerfile']}CMD ./boot.sh\n"}
+    hints = [one for one in ship(WITH_DRIVER | dockerfile | files, hosts=[HOST]).remarks if "nothing seems to" in one]
+    assert [line in hint for hint in hints] == [True] * bool(line)

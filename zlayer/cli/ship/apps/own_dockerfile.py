@@ -1,5 +1,7 @@
 """The first ship of an app with a Dockerfile: offers the workers and the data that its other files declare."""
 
+import posixpath
+import re
 import secrets
 from collections.abc import Iterator, Sequence
 
@@ -17,6 +19,7 @@ from zlayer.convert.apps.findings import RELEASE, WEB, Runtime
 from zlayer.convert.apps.layout import Layout, Part
 from zlayer.convert.apps.own_image import list_keys, read_own_image, with_signing_key
 from zlayer.convert.apps.plan import Plan, plan_apps
+from zlayer.convert.apps.project import Project
 from zlayer.convert.apps.report import describe_plan
 from zlayer.convert.apps.storage import ENGINES
 from zlayer.convert.apps.values import Values
@@ -27,6 +30,12 @@ from zlayer.model.storage.data_files_core import SQLITE_SUFFIXES
 from zlayer.model.storage.mounted_volumes import MountedVolume
 
 _SQL_SERVICE = ENGINES["postgres"].service  # also that of MySQL
+# The files of a tool for migrations, how a script calls that tool, and the words of its usual command
+_MIGRATIONS = (
+    (r"^alembic\.ini$", r"alembic\b.*\bupgrade", "alembic, upgrade, head"),
+    (r"^manage\.py$", r"manage\.py\b.*\bmigrate", "python, manage.py, migrate"),
+    (r"^prisma/migrations/", r"prisma\b.*\b(migrate\W+deploy|db\W+push)", "npx, prisma, migrate, deploy"),
+)
 
 
 def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source | tuple[str, ...]:
@@ -70,6 +79,7 @@ def offer_declared(reading: Reading, port: int, stated: Sequence[int]) -> Source
     endpoints, remarks = describe_endpoints(reading, plan, name, deployed)
     path, text = folder.path / FILE, write_deployment(plan, name, endpoints, OWN_IMAGE_HEADER)
     remarks = (*describe_plan(plan), *_warn_of_credentials(folder, runtime, plan, name), *remarks)
+    remarks += tuple(_warn_of_migrations(folder.project, plan, file.name))
     source = Source(
         path,
         text,
@@ -108,6 +118,20 @@ def _list_declared(plan: Plan, dockerfile: str) -> Iterator[str]:
         f"a volume for {path} ({origin})" for path, origin in app.storage.volumes.items() if origin != dockerfile
     )
     yield from (f"the secret {name}" for name, value in app.runtime.env.items() if value.startswith("$R:"))
+
+
+def _warn_of_migrations(project: Project, plan: Plan, dockerfile: str) -> Iterator[str]:
+    """Only the user knows whether the image can run the usual command, so the file does not get it."""
+    if _SQL_SERVICE not in plan.databases or RELEASE in plan.apps[0].app.runtime.processes:
+        return
+    image = re.sub(r"(?m)^[ \t]*#.*", "", project.read(dockerfile))
+    scripts = [name for name in project.match(r"\.sh$|entrypoint[^/]*$") if posixpath.basename(name) in image]
+    commands = "\n".join([image, *map(project.read_start, [*scripts, *project.select("package.json")])])
+    for files, call, words in _MIGRATIONS:
+        if (found := project.match(files)) and not re.search(call, commands):
+            what = f"the new database has no tables, and nothing seems to run the migrations ({found[0]})"
+            yield f"warning: {what}. Try: write `release: [{words}]` in the service {WEB} of {FILE}, and ship again"
+            return
 
 
 def _warn_of_credentials(folder: AppFolder, runtime: Runtime, plan: Plan, name: str) -> Iterator[str]:
