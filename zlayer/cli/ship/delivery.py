@@ -77,7 +77,7 @@ class Delivery:
         self._builds = {name: one for name, one in builds.items() if one is not None and self._build is not None}
         self._contexts = find_outside(source.folder, {name: one.context for name, one in self._builds.items()})
         self._has_passwords = self.source is not source
-        self._commit = git_note(source.folder) if self._is_project else ""
+        self._commit = git_note(source.folder, source.files if source.made_from else ()) if self._is_project else ""
         self._request = replace(
             self.source.request(is_remote=client.is_remote),
             note=self._commit if build is not None else "",

@@ -1,10 +1,12 @@
 """Names the git branch and commit that are shipped."""
 
+import os
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from zlayer.cli.ship.programs import answer_of
-from zlayer.cli.ship.repository import ask_git, find_root
+from zlayer.cli.ship.repository import ask_git, find_root, is_tracked
 from zlayer.errors import InvalidError
 from zlayer.model.origins import short_hash
 
@@ -19,14 +21,16 @@ def git_branch(folder: Path) -> str:
     return answer.output.decode(errors="replace").strip().removeprefix("refs/heads/")
 
 
-def git_note(folder: Path) -> str:
-    """Return the short commit, with `+changes` if the folder differs from it; empty outside of a git repository."""
+def git_note(folder: Path, written: Iterable[Path] = ()) -> str:
+    """Return the short commit, with `+changes` if the folder differs from it; empty outside of a git repository.
+    `written`: the files that this command has made from the project; they count only if git tracks them."""
     # Without the option, `git status` writes .git/index, and an image with `COPY . .` would differ at each build.
     git = ["git", "--no-optional-locks", "-C", str(folder)]
     commit = answer_of([*git, "rev-parse", "--short", "HEAD"])
     if commit is None or commit.code != 0:
         return ""
-    status = answer_of([*git, "status", "--porcelain", "--", "."])
+    own = (os.path.relpath(path, folder) for path in written if not is_tracked(folder, str(path)))
+    status = answer_of([*git, "status", "--porcelain", "--", ".", *(f":(exclude,literal){one}" for one in own)])
     has_changes = status is None or status.code != 0 or bool(status.output.strip())
     return commit.output.decode(errors="replace").strip() + "+changes" * has_changes
 

@@ -84,6 +84,9 @@ def test_a_note_names_the_commit_and_leaves_the_index_alone(tmp_path: Path) -> N
     assert (tmp_path / ".git" / "index").read_bytes() == index
     (tmp_path / "b").touch()
     assert git_note(tmp_path).endswith("+changes")
+    assert git_note(tmp_path, [tmp_path / "b"]) == git("rev-parse", "--short", "HEAD")
+    (tmp_path / "a").write_text("changed")
+    assert git_note(tmp_path, [tmp_path / "a", tmp_path / "b"]).endswith("+changes")
 
 
 def test_a_large_context_is_reported_unless_it_has_an_ignore_file(tmp_path: Path) -> None:
