@@ -12,8 +12,9 @@ from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.reading import find_file, read_project
+from zlayer.cli.ship.volumes.kept_volumes import keep_volumes
 from zlayer.client.api_client import ApiError
-from zlayer.errors import InvalidError
+from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.deployment import Volume
 from zlayer.model.origins import Origins, OriginsView
 from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, ServiceMount
@@ -178,3 +179,9 @@ def test_migrations_that_nothing_runs_get_a_hint(
     dockerfile = {"Dockerfile": f"{DOCKERFILE['Dockerfile']}CMD ./boot.sh\n"}
     hints = [one for one in ship(WITH_DRIVER | dockerfile | files, hosts=[HOST]).remarks if "nothing seems to" in one]
     assert [line in hint for hint in hints] == [True] * bool(line)
+
+
+def test_a_refusal_names_only_the_files_that_such_a_project_has(ship: Ship) -> None:
+    with pytest.raises(ConflictError) as refused:
+        keep_volumes(ship(DOCKERFILE), MountedVolumes(services=("db",), volumes=(mount("db"),)), (), Dialog())
+    assert refused.value.fix.startswith("commit the zlayer.yaml that")

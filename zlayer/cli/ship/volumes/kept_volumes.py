@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployed import read_deployed
-from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.deployment_file import FILE, OWN_IMAGE_HEADER, Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.looks import edits_core
 from zlayer.cli.ship.volumes.heirs_core import Kept, assign_volumes
@@ -19,7 +19,7 @@ from zlayer.cli.spec.files import read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.convert.apps.storage import DATA
 from zlayer.errors import ConflictError
-from zlayer.model.deployment import Service, Volume
+from zlayer.model.deployment import WRITTEN_DOCKERFILE, Service, Volume
 from zlayer.model.storage import data_files_core as rules
 from zlayer.model.storage.data_files import LINKED_FOLDER, write_link_step
 from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, describe_mounts
@@ -64,12 +64,12 @@ def keep_volumes(source: Source, before: MountedVolumes, leave: Collection[str],
         if not variables and not _add_links(source, kept, guess.services[kept.service], files):
             left.append(kept.volume)
     if with_files := [*{volume.name: volume for volume in left if volume.has_files}.values()]:
-        raise _refuse(guess.name, with_files)
+        raise _refuse(source, with_files)
     if assignment.kept:
         source = _with_files(source, text, files)
         for kept in assignment.kept:
             if all(one.name != kept.volume.name for one in source.parse().services[kept.service].volumes):
-                raise _refuse(guess.name, [kept.volume])
+                raise _refuse(source, [kept.volume])
             dialog.say(f"kept      the volume {kept.volume.name} of {guess.name}, at {kept.target} in {kept.service}")
     mounted = {one.name for service in source.parse().services.values() for one in service.volumes}
     for volume in (one for one in given_up if one.name not in mounted):
@@ -131,7 +131,9 @@ def _add_links(source: Source, kept: Kept, service: Service, files: dict[Path, s
     return True
 
 
-def _refuse(deployment: str, volumes: Sequence[MountedVolume]) -> ConflictError:
+def _refuse(source: Source, volumes: Sequence[MountedVolume]) -> ConflictError:
+    deployment = source.parse().name
+    written = FILE if source.text.startswith(OWN_IMAGE_HEADER) else f"{FILE} and {WRITTEN_DOCKERFILE}"
     names = ", ".join(volume.name for volume in volumes)
     mounts = (volume.mounts[0] for volume in volumes)
     places = ", ".join(f"{mount.service} at {mount.volume.target}" for mount in mounts)
@@ -139,6 +141,6 @@ def _refuse(deployment: str, volumes: Sequence[MountedVolume]) -> ConflictError:
     return ConflictError(
         f"nothing was deployed, because {deployment} would run without its data in the volume {names}",
         why=f"this folder has no {FILE}, and no service of a new one can take the place of {places}",
-        fix=f"commit the {FILE} and zlayer.Dockerfile that an earlier ship wrote, or a {FILE} that mounts the volume. "
+        fix=f"commit the {written} that an earlier ship wrote, or a {FILE} that mounts the volume. "
         f"To go on without that data, which deletes nothing, add {options}",
     )
