@@ -54,7 +54,7 @@ async def restart_services(
     check_revision(record, spec.name, revision)
     names: Collection[str] = [name for name in spec.services if service in ("", name)]
     plan = plan_restart(spec, names, digests)
-    await check_restart(deps, spec, plan.digests, plan.digests, given_up)
+    warnings = await check_restart(deps, spec, plan.digests, plan.digests, given_up)
     made = await back_up(deps, record, with_digests(spec, plan.digests), is_skipped=no_backup)
     if made.ids:  # a deploy during the backups may have changed the images' names
         revision = record.revision
@@ -65,7 +65,7 @@ async def restart_services(
         by=caller_name(request),
         traceparent=request.headers.get("traceparent", ""),
     )
-    return Restarted(record=restarted, backups=made.ids, warnings=plan.warnings + made.warnings)
+    return Restarted(record=restarted, backups=made.ids, warnings=warnings + plan.warnings + made.warnings)
 
 
 async def find_way_back(deps: ServerDeps, deployment: str) -> WayBack | None:

@@ -57,6 +57,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "SecretRecord.variable": 6,
         "StandbyRecord.mark": 6,  # an older leader would never end the hold of a database
         "Origins.guesses": 7,
+        "Origins.guards_databases": 7,
+        "Origins.stated_ports": 7,
         "Deployment.reaches": 7,
         "Deployment.overridden": 7,
         "StoredVariable.reach": 7,

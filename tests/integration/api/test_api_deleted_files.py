@@ -107,3 +107,64 @@ async def test_a_request_gives_up_the_paths_that_its_refusal_names(tmp_path: Pat
         assert (await api.request("POST", f"/api/v1/{route}?delete_files=app", body)).status == 400
         accepted = await api.request("POST", f"/api/v1/{route}?delete_files=/a&delete_files=/app/guests.json", body)
         assert accepted.status in (200, 201)
+
+
+UNGUARDED = FILE.replace("    disposable: []\n", "    env: {KEY: $S:key}\n")
+DATABASE = DataPath(path="/app.db", kind="file", has_database=True)
+SESSIONS = DataPath(path="/app/sessions", kind="folder")
+REPLACING = [
+    ("POST", "deployments/shop/restart", {}),
+    ("POST", "deployments/shop/services/web/restart", {}),
+    ("POST", "deployments/shop/services/web/scale", {"replicas": 0}),
+    ("POST", "deployments/shop/variables", {"values": {"LEVEL": "new"}, "services": ["web"]}),
+    ("PUT", "secrets/key", {"text": "new"}),
+]
+
+
+async def prepare_files(api: ControlPlane, *paths: DataPath) -> None:
+    """Store the secret of UNGUARDED, and let each replica have these files."""
+
+    async def answer(work: object) -> object:
+        if not isinstance(work, FindDataFiles):
+            return NotImplemented
+        return DataFiles(paths=tuple(one for one in paths if one.path not in work.disposable))
+
+    await api.use_newest_edition()
+    await api.request("PUT", "/api/v1/secrets/key", {"text": "old", "grant": ["shop"]})
+    api.answer = answer
+
+
+@pytest.mark.parametrize(("method", "route", "body"), REPLACING)
+async def test_without_disposable_a_request_warns_of_a_database(
+    tmp_path: Path, method: str, route: str, body: object
+) -> None:
+    async with serving(tmp_path) as api:
+        await prepare_files(api, DATABASE, SESSIONS)
+        await api.deployed(UNGUARDED)
+        accepted = await api.request(method, f"/api/v1/{route}", body)
+        assert accepted.status in (200, 201)
+        assert ("/app.db" in warnings(accepted), "sessions" in warnings(accepted)) == (True, False)
+
+
+BUILT = UNGUARDED.replace("registry.test/web", "zlayer.local/shop/web")
+
+
+async def ship_own_image(api: ControlPlane) -> None:
+    accepted = await api.request("POST", "/api/v1/deployments", {"spec": BUILT, "origins": {"guards_databases": True}})
+    assert accepted.status == 201, accepted.body
+    await api.until(lambda: api.deployments.get("shop").status == "ready")
+
+
+@pytest.mark.parametrize(
+    ("method", "route", "body"), [*REPLACING, ("POST", "deployments", {"spec": BUILT.replace("web:v1", "web:v2")})]
+)
+async def test_a_new_app_with_a_dockerfile_is_refused_only_for_its_database(
+    tmp_path: Path, method: str, route: str, body: object
+) -> None:
+    async with serving(tmp_path) as api:
+        await prepare_files(api, DATABASE, SESSIONS)
+        await ship_own_image(api)
+        refused = await api.request(method, f"/api/v1/{route}", body)
+        assert (refused.status, refused.json["files"]) == (409, ["/app.db"])
+        accepted = await api.request(method, f"/api/v1/{route}?delete_files=/app.db", body)
+        assert (accepted.status in (200, 201), "/app.db" in warnings(accepted)) == (True, False)

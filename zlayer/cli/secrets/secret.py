@@ -11,7 +11,7 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.deleted_files import DELETE_FILES, send_guarded
 from zlayer.cli.lazy import AliasGroup
-from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
+from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, printable
 from zlayer.cli.secrets.secret_input import PATH, read_bytes, read_value
 from zlayer.cli.secrets.secret_value import Value
 from zlayer.model.edge.dns_zones import SECRET_PREFIX as ZONE_PREFIX
@@ -117,8 +117,8 @@ def rotate(ctx: click.Context, name: str, from_file: Path | None, is_random: boo
 
     After a roll-back, the old value is the current one, also for later deploys, unless another deployment runs with the
     new one. The passwords of databases are POSTGRES_PASSWORD, MYSQL_PASSWORD, MYSQL_ROOT_PASSWORD, their MARIADB_
-    forms, and MONGO_INITDB_ROOT_PASSWORD. They are checked if the data is in a named volume or bind mount, also by
-    `zlayer rollout undo`.
+    forms, and MONGO_INITDB_ROOT_PASSWORD. They are checked if the data is in a named volume, a bind mount or the
+    image's own volume, also by `zlayer rollout undo`.
     """
     _refuse_value(ctx, name)
     views = connect().get(PATH, list[SecretView])
@@ -217,6 +217,8 @@ def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
         text += f": zlayer secret grant {view.name} DEPLOYMENT"
     click.echo(text)
     _warn_of_previews(view)
+    for warning in view.warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
     for database in view.interrupted:
         click.echo(f"note: until the rollout has ended, new connections to the database {database} may fail", err=True)
     for database in view.locked_out:
