@@ -36,7 +36,9 @@ async def back_up(
     """Make the backups that `update: {backup: true}` asks for. Raises UpdateBackupError."""
     if is_skipped or before is None or deps.data.update_backups is None:
         return MadeBackups()
-    return await deps.data.update_backups.make(before.spec, after)
+    good = (revision for revision in deps.deployments.history(before.spec.name) if revision.good)
+    has_run = {name for revision in good for name in revision.spec.services}
+    return await deps.data.update_backups.make(before.spec, after, has_run)
 
 
 async def restart_services(
@@ -73,10 +75,8 @@ async def find_way_back(deps: ServerDeps, deployment: str) -> WayBack | None:
     ways, record = deps.data.ways_back, deps.deployments.record(deployment)
     if ways is None:
         return None
-    verdict = deps.deployments.get(deployment).verdict
-    has_failed = verdict is not None and verdict.state == "failed"
-    trouble = ways.find_trouble(record, deps.deployments.history(deployment), has_failed=has_failed)
+    trouble = ways.find_trouble(record, deps.deployments.history(deployment), deps.deployments.progress(deployment))
     if trouble is None:
         return None
-    touched = [*trouble.stopped, *(service.name for service in trouble.data_services)]
+    touched = [*trouble.apps, *(service.name for service in trouble.data_services)]
     return ways.describe(trouble, await list_files_of_restart(deps, record.spec, touched))

@@ -19,6 +19,8 @@ case $VARIANT in
 1) psql -h db -c 'create table if not exists orders (n int)' ;;
 2) psql -h db -c 'alter table orders rename to sales'; exit 1 ;;
 3) psql -h db -c 'alter table orders add note text' ;;
+4) psql -h db -c 'alter table orders rename to sales' ;;
+5) exit 1 ;;
 esac"""
 IDLE = "trap exit INT; while :; do sleep 0.1; done"
 
@@ -26,7 +28,7 @@ IDLE = "trap exit INT; while :; do sleep 0.1; done"
 @pytest.fixture(scope="module")
 def layout(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("image")
-    write_postgres_image(folder, variants=3)
+    write_postgres_image(folder, variants=5)
     return folder
 
 
@@ -46,7 +48,7 @@ def app(script: str = IDLE, **more: object) -> dict[str, object]:
     } | more
 
 
-def shop(layout: Path, *, has_field: bool = True, **backup: object) -> str:
+def shop(layout: Path, *, has_field: bool = True, web: dict | None = None, **backup: object) -> str:
     db = {
         "image": {"name": f"oci:{layout}:v15"},
         "env": {"PGDATA": "/data/db"},
@@ -57,7 +59,7 @@ def shop(layout: Path, *, has_field: bool = True, **backup: object) -> str:
     }
     if backup:
         db["backup"] = backup
-    web = app(release=[MIGRATE], depends=[{"service": "db"}], update=UPDATE | {"backup": has_field})
+    web = app(release=[MIGRATE], depends=[{"service": "db"}], update=UPDATE | {"backup": has_field}) | (web or {})
     return deployment("shop", db=db, web=web, worker=app())
 
 
@@ -72,7 +74,7 @@ def variant_of(node: Instance, service: str) -> str:
 def type_way_back(node: Instance, output: str) -> None:
     print(output)
     for words in list_way_back(output):
-        node.zlayer(*confirmed(words), timeout_s=300)
+        assert "may lack a migration" not in node.zlayer(*confirmed(words), timeout_s=300).stderr
     assert node.json("why", "shop")["way_back"] is None
 
 
@@ -93,6 +95,7 @@ def test_a_failed_release_has_a_way_back_to_the_rows_before_its_first_attempt(no
     assert (
         list_way_back(second.stderr) == list_way_back(first.stderr) == list_way_back(node.zlayer("why", "shop").stderr)
     )
+    assert "if the app worked until revision 4, you lose fewer rows" in second.stderr
     (backup,) = node.json("rollout", "history", "shop")[-2]["backups"].values()
     assert list_way_back(first.stderr) == [["restore", "shop/db", "--at", backup]]
 
@@ -153,3 +156,41 @@ mkdir -p /var/lib/postgresql/uploads; echo 1 >/var/lib/postgresql/uploads/$VARIA
     node.zlayer("backup", "target", "rm", "offsite", "--yes")
     assert "backed up" not in node.zlayer("deploy", file, *given_up, "--no-backup").stderr
     assert variant_of(node, "web") == "2"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mount", ["none", "volume", "folder"])
+def test_an_undo_whose_code_fails_on_the_new_tables_returns_to_the_data_before_that_version(
+    node: Instance, layout: Path, mount: str
+) -> None:
+    """The first deploy and a later one fail harmlessly: neither blocks an update, or decides on the backup."""
+    script = f"[ $VARIANT = 4 ] || psql -h db -c 'table orders' >/dev/null || exit 1; {IDLE}"
+    (folder := node.base / "uploads").mkdir()
+    folder.chmod(0o777)
+    volumes = {
+        "none": [],
+        "volume": [{"name": "files", "target": "/data"}],
+        "folder": [{"host": str(folder), "target": "/data"}],
+    }
+    web = {
+        "command": app(script)["command"],
+        "volumes": volumes[mount],
+        "update": UPDATE | {"backup": True, "min_healthy_time": "3s"},
+    }
+    file = str(node.spec_file(shop(layout, web=web)))
+    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    for variant, code in ((5, 1), (1, 0), (5, 1), (4, 0)):
+        if variant == 4:
+            sql(node, "insert into orders select generate_series(1, 500)")
+        push(node, layout, variant)
+        done = node.zlayer("deploy", file, "--allow-machine", check=False, timeout_s=300)
+        assert done.returncode == code, done.stderr
+
+    refused = node.zlayer("rollout", "undo", "shop", check=False, timeout_s=300)
+    assert refused.returncode == 1, refused.stderr
+    type_way_back(node, refused.stderr)
+    node.wait(
+        lambda: all(one["is_ready"] for name in ("web", "worker") for one in node.replicas(f"shop/{name}")), "all"
+    )
+    assert (variant_of(node, "web"), variant_of(node, "worker")) == ("1", "1")
+    assert sql(node, "select count(*) from orders") == "500"

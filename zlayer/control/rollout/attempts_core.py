@@ -56,33 +56,40 @@ def list_new_code(before: Deployment, after: Deployment) -> list[Service]:
 def find_base(revisions: Mapping[int, RevisionRecord], current: int, *, has_failed: bool) -> RevisionRecord | None:
     """Return the revision whose code the data should fit; None: the deployment has never worked.
 
-    `has_failed`: the current revision does not work.
+    `has_failed`: the current revision does not work. After an undo that was itself rolled back, it is the revision that
+    the operator has asked for: that one needs its data, too.
     """
     present = revisions.get(current)
     if present is None or (not has_failed and present.restores is None):
         return present
+    failed = revisions.get(present.rolled_back_from or 0)
+    if failed is not None and failed.restores is not None:
+        return revisions.get(failed.restores)
     if present.restores is not None:
         return revisions.get(present.restores)
-    working = (one for one in revisions.values() if one.revision < current and one.good and not one.failing_services)
+    working = (one for one in revisions.values() if one.revision < current and _has_worked(one))
     return max(working, key=lambda one: one.revision, default=None)
 
 
 def list_attempts(
     revisions: Mapping[int, RevisionRecord], base: RevisionRecord, started_now: Mapping[str, float]
 ) -> Sequence[Attempt]:
-    """Return the attempts since the deploy of the code of `base`, the oldest first.
+    """Return the attempts since the deploy of the code of `base`, the oldest first. One that has worked ends those
+    that had failed before it. A way back is no attempt: its code has run on the data before.
 
     `started_now`: `list_started` of the newest revision.
     """
     deployed = _find_deploy(revisions, base)
-    attempts = []
+    attempts: list[Attempt] = []
     for number in sorted(number for number in revisions if number > deployed):
         revision, successor = revisions[number], revisions.get(number + 1)
         started = successor.started_before if successor is not None else {}
         if number == max(revisions):
             started = dict(started_now)
         services = [one for one in _list_suspects(base, revision) if one.name in started]
-        if services:
+        if services and not revision.is_way_back:
+            if _has_worked(revision) and not any(_has_worked(earlier.revision) for earlier in attempts):
+                attempts = [one for one in attempts if not list_new_code(revision.spec, one.revision.spec)]
             at = min(started[service.name] for service in services)
             attempts.append(Attempt(revision=revision, services=tuple(services), at=at))
     return attempts
@@ -100,6 +107,10 @@ def list_needed_revisions(revisions: Mapping[int, RevisionRecord]) -> set[int]:
         if revision.created_at > since and (is_taken_back or not revision.good):
             needed |= {number - 1, number, number + 1}
     return needed
+
+
+def _has_worked(revision: RevisionRecord) -> bool:
+    return revision.good and not revision.failing_services
 
 
 def _has_started(view: AllocationView) -> bool:
@@ -125,7 +136,7 @@ def _find_deploy(revisions: Mapping[int, RevisionRecord], base: RevisionRecord) 
 def _list_suspects(base: RevisionRecord, revision: RevisionRecord) -> list[Service]:
     """A `release` with the image of `base` counts only if its revision has not worked: it may have another command."""
     services = {service.name: service for service in list_new_code(base.spec, revision.spec)}
-    if revision.revision > base.revision and not revision.good and not revision.is_way_back:
+    if revision.revision > base.revision and not revision.good:
         jobs = (revision.spec.services[release.service] for release in find_releases(revision.spec.services))
         services |= {job.name: job for job in jobs}
     return list(services.values())

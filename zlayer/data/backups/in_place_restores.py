@@ -13,6 +13,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control.admission.missing_data import list_missing
+from zlayer.control.replicas.deploy_order_core import is_same_image
 from zlayer.data.backups.backup_loads import BackupLoads
 from zlayer.data.backups.data_core import (
     find_later_jobs,
@@ -33,15 +34,16 @@ from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
 from zlayer.data.volumes.lost_data import MissingData, find_lost, is_waiting
 from zlayer.data.volumes.volumes import Volumes
-from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
+from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError, StoreError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, FindFillable, IdentifyVolume
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.jobs import RunRecord
 from zlayer.model.storage.data import FILE_METHODS, NOT_RUNNING, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
 from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
-from zlayer.store import CLUSTER, Tables, WatchCache
+from zlayer.store import CLUSTER, Tables, WatchCache, revision_key, service_key
 
 
 class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,6 +220,9 @@ class InPlaceRestore:
         exchanged = [one.volume for one in exchanges]
         deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
         runs = [stored.value for stored in parts.cache.snapshot(parts.tables.runs).values()]
+        if folders.filled and self._source is None:
+            await self._note_filled(started_at)
+        releases = [run for run in runs if deployed is not None and self._has_present_image(run, deployed.spec)]
         return DataRestored(
             backup=backup,
             deployment=deployment,
@@ -230,9 +235,26 @@ class InPlaceRestore:
             unchanged_folders=self._list_unchanged_folders(),
             former_files=tuple(folders.former_files),
             can_undo=bool(exchanges),
-            later_releases=find_later_releases(deployed.spec, service, backup, runs) if deployed is not None else (),
+            later_releases=find_later_releases(deployed.spec, service, backup, releases) if deployed else (),
             later_jobs=find_later_jobs(deployed.spec, (*exchanged, *folders.filled), backup, runs) if deployed else (),
         )
+
+    async def _note_filled(self, at: float) -> None:
+        key, tables = (*service_key(self._deployment, self._spec.name), self._backup.id), self._parts.tables
+        with contextlib.suppress(StoreError):  # the restore has succeeded
+            await self._parts.cache.update(
+                tables, tables.data_backups, key, lambda backup: msgspec.structs.replace(backup, filled_at=at)
+            )
+
+    def _has_present_image(self, run: RunRecord, deployed: Deployment) -> bool:
+        """Return False if the run's code has been taken back, so that the app needs none of its migrations."""
+        cache, tables = self._parts.cache, self._parts.tables
+        own = cache.find(tables.revisions, *revision_key(deployed.key, run.revision)).value
+        job, present = own and own.spec.services.get(run.service), deployed.services.get(run.service)
+        later = cache.find(tables.revisions, *revision_key(deployed.key, run.revision + 1)).value
+        if not (job and present and later and later.is_way_back):
+            return True
+        return is_same_image(job.image, present.image)
 
     async def _settle_unused(self, exchanges: Sequence[ExchangedVolume]) -> None:
         if self._is_of_volumes:

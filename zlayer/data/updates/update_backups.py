@@ -1,12 +1,13 @@
 """Makes the backups for which a deploy or restart waits. Nothing is resumed: without its request, no update follows."""
 
 import time
+from collections.abc import Collection
 
 import msgspec
 
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.updates.backups_core import asks_for_backups, plan_backups
-from zlayer.errors import UpdateBackupError, ZlayerError
+from zlayer.errors import NotFoundError, UpdateBackupError, ZlayerError
 from zlayer.model.deployment import Deployment
 from zlayer.model.storage.updates import KEEP_S, BackupProgress
 
@@ -46,8 +47,9 @@ class UpdateBackups:
         progress, started_at = running
         return msgspec.structs.replace(progress, running_s=time.monotonic() - started_at)
 
-    async def make(self, before: Deployment | None, after: Deployment) -> MadeBackups:
-        """Back up what the update from `before` to `after` may change. Raises UpdateBackupError."""
+    async def make(self, before: Deployment | None, after: Deployment, has_run: Collection[str]) -> MadeBackups:
+        """Back up what the update from `before` to `after` may change. `has_run`: the services that are known to have
+        started, and so must have their volumes. Raises UpdateBackupError."""
         names = self.list_planned(before, after)
         if names and not self._backups.targets.list():
             raise UpdateBackupError(
@@ -59,7 +61,8 @@ class UpdateBackups:
         try:
             for number, name in enumerate(names, 1):
                 self._note_start(after.name, BackupProgress(service=name, number=number, count=len(names)))
-                ids[name] = await self._back_up(after.name, name)
+                if backup := await self._back_up(after.name, name, has_run=name in has_run):
+                    ids[name] = backup
         finally:
             self._running.pop(after.key, None)
         return MadeBackups(ids=ids, warnings=plan_backups(before, after).warnings)
@@ -69,10 +72,13 @@ class UpdateBackups:
             progress = msgspec.structs.replace(progress, last_took_s=last.took_s, last_read_bytes=last.read_bytes)
         self._running[deployment.lower()] = progress, time.monotonic()
 
-    async def _back_up(self, deployment: str, service: str) -> str:
+    async def _back_up(self, deployment: str, service: str, *, has_run: bool) -> str:
+        """Return the backup's ID; empty: the service has no data yet."""
         try:
             backup = await self._backups.create(deployment, service, keep_s=KEEP_S)
         except ZlayerError as exc:
+            if isinstance(exc, NotFoundError) and not has_run:
+                return ""
             raise UpdateBackupError(
                 f"{deployment} is unchanged: the backup of {service} before the update has failed",
                 why=exc.summary,

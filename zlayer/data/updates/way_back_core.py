@@ -5,7 +5,7 @@ code starts last.
 """
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
 import msgspec
@@ -28,7 +28,7 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
 
     backups: Sequence[DataBackup] = ()  # the newest first
     changes: ContinuousRecord = ContinuousRecord()
-    restored_at: float = 0.0  # when a restore last replaced its data
+    restored_at: Sequence[float] = ()  # when restores have replaced its data
 
 
 class Trouble(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,6 +38,7 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     base: RevisionRecord  # whose code the data should fit
     attempts: Sequence[Attempt]  # at least one, the oldest first
     runs: Sequence[str] = ()  # JOB/RUN of the attempts' runs that have not ended
+    stopped: Collection[str] = ()  # the services that an operator has stopped
 
     @property
     def suspects(self) -> list[Service]:
@@ -50,9 +51,16 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
         return list_data_services(self.base.spec, self.suspects)
 
     @property
-    def stopped(self) -> list[str]:
-        """The services that still have the new code."""
-        return [one.name for one in list_new_code(self.base.spec, self.spec) if one.rtype == "service"]
+    def apps(self) -> list[str]:
+        """The services whose code the attempts have changed, or were to change."""
+        specs = (self.spec, *(attempt.revision.spec for attempt in self.attempts))
+        changed = (service for spec in specs for service in list_new_code(self.base.spec, spec))
+        return list(dict.fromkeys(service.name for service in changed if service.rtype == "service"))
+
+    @property
+    def needs_undo(self) -> bool:
+        """Whether other code than that of `base` is deployed."""
+        return bool(list_new_code(self.base.spec, self.spec) or list_new_code(self.spec, self.base.spec))
 
 
 def plan_way_back(trouble: Trouble, stored: Mapping[str, Stored], files: Mapping[str, Sequence[str]]) -> WayBack | None:
@@ -60,17 +68,20 @@ def plan_way_back(trouble: Trouble, stored: Mapping[str, Stored], files: Mapping
 
     `stored`: by each of `data_services`. `files`: by service, the paths outside of volumes that its stop deletes.
     """
-    last = trouble.attempts[-1]
-    concerned = [one for one in trouble.data_services if stored[one.name].restored_at < last.at]
+    trouble, last = _without_restored(trouble, stored), trouble.attempts[-1]
+    if not trouble.data_services:
+        return _describe_outside(trouble)
+    concerned = [one for one in trouble.data_services if max(stored[one.name].restored_at, default=0.0) < last.at]
     if not concerned:
-        return _describe_outside(trouble) if not trouble.data_services else None
-    found = {one.name: _choose_data(trouble, one.name, stored[one.name]) for one in concerned}
+        return None
+    found = {one.name: _choose_data(trouble.attempts[0], one.name, stored[one.name]) for one in concerned}
     data = [one for one in found.values() if one is not None]
     summary = _summarize(trouble, concerned)
     notes = list(_describe_gaps(trouble, found))
     if not data:
         return WayBack(summary=summary, notes=tuple(notes))
-    touched = {*trouble.stopped, *(one.service for one in data)}
+    stops = _list_stops(trouble, data)
+    touched = {*stops, *(one.service for one in data)}
     notes += [
         f"this also deletes what {name} has written outside of volumes: {', '.join(paths)}"
         for name, paths in files.items()
@@ -80,22 +91,42 @@ def plan_way_back(trouble: Trouble, stored: Mapping[str, Stored], files: Mapping
         summary=summary,
         data=tuple(data),
         look_first=f"{_write_restore(trouble.spec.name, data[0])} --beside",
-        commands=tuple(_list_commands(trouble, data, files)),
-        notes=tuple(notes),
+        commands=tuple(_list_commands(trouble, data, stops, files)),
+        notes=(*_offer_later_data(last, data, stored), *notes),
     )
 
 
-def _choose_data(trouble: Trouble, service: str, stored: Stored) -> EarlierData | None:
-    """Return the newest data from before the first attempt that no restore has taken back."""
-    first = next(attempt for attempt in trouble.attempts if attempt.at > stored.restored_at)
-    if _has_moment(stored.changes, first.at):
-        return EarlierData(service=service, at=first.at)
-    earlier = [one for one in stored.backups if one.made_at < first.at]
+def _without_restored(trouble: Trouble, stored: Mapping[str, Stored]) -> Trouble:
+    """Leave out the attempts after which an operator has restored data and tried again. So all data is of one time."""
+    last = trouble.attempts[-1]
+    restored_at = max((at for one in stored.values() for at in one.restored_at if at < last.at), default=0.0)
+    return msgspec.structs.replace(trouble, attempts=[one for one in trouble.attempts if one.at > restored_at])
+
+
+def _choose_data(attempt: Attempt, service: str, stored: Stored) -> EarlierData | None:
+    """Return the newest data from before the attempt."""
+    if _has_moment(stored.changes, attempt.at):
+        return EarlierData(service=service, at=attempt.at)
     # The update's own backup is sure to stay for some days
-    own = [one for one in earlier if one.id == first.revision.backups.get(service)]
-    complete = [one for one in earlier if one.made_at + one.took_s <= first.at]
+    own = [one for one in stored.backups if one.id == attempt.revision.backups.get(service)]
+    complete = [one for one in stored.backups if one.made_at + one.took_s <= attempt.at]
     backup = next(iter([*own, *complete]), None)
     return None if backup is None else EarlierData(service=service, at=backup.made_at, backup=backup.id)
+
+
+def _offer_later_data(last: Attempt, data: Sequence[EarlierData], stored: Mapping[str, Stored]) -> Iterator[str]:
+    """Only the operator knows whether the earlier attempts were harmless."""
+    later = [_choose_data(last, one.service, stored[one.service]) or one for one in data]
+    if later != list(data):
+        choices = " and ".join(f"--at {_name_time(one)} for {one.service}" for one in later)
+        yield f"if the app worked until revision {last.revision.revision}, you lose fewer rows with {choices}"
+
+
+def _list_stops(trouble: Trouble, data: Sequence[EarlierData]) -> list[str]:
+    """Return the services to stop first. Between two restores, an app would write rows whose files are then lost."""
+    if not trouble.needs_undo and len(data) == 1:
+        return []
+    return [name for name in trouble.apps if name in trouble.spec.services and name not in trouble.stopped]
 
 
 def _has_moment(changes: ContinuousRecord, at: float) -> bool:
@@ -108,28 +139,34 @@ def _has_moment(changes: ContinuousRecord, at: float) -> bool:
     )
 
 
-def _list_commands(trouble: Trouble, data: Sequence[EarlierData], files: Mapping[str, Sequence[str]]) -> Iterator[str]:
+def _list_commands(
+    trouble: Trouble, data: Sequence[EarlierData], stops: Sequence[str], files: Mapping[str, Sequence[str]]
+) -> Iterator[str]:
     name, base = trouble.spec.name, trouble.base
     restored = {one.service for one in data}
     for run in trouble.runs:
         yield f"zlayer job cancel {name}/{run}"
-    for service in trouble.stopped:
+    for service in stops:
         yield f"zlayer stop {name}/{service}{_give_up(files.get(service, ()))}"
-    if list_new_code(base.spec, trouble.spec) or list_new_code(trouble.spec, base.spec):
+    if trouble.needs_undo:
         yield f"zlayer rollout undo {name} --to {base.revision} --yes"
     for one in data:
         options = " --overwrite-folders" if saved_folders(base.spec.services[one.service]) else ""
-        if one.service not in trouble.stopped:
+        if one.service not in stops:
             options += _give_up(files.get(one.service, ()))
         yield f"{_write_restore(name, one)}{options}"
-    for service in trouble.stopped:
-        if service in base.spec.services and service not in restored:  # a restore starts its service
+    for service in trouble.apps:
+        is_stopped = service in stops or service in trouble.stopped
+        if is_stopped and service in base.spec.services and service not in restored:  # a restore starts its service
             yield f"zlayer start {name}/{service}"
 
 
 def _write_restore(deployment: str, data: EarlierData) -> str:
-    when = data.backup or datetime.fromtimestamp(data.at, UTC).isoformat(timespec="microseconds")
-    return f"zlayer restore {deployment}/{data.service} --at {when}"
+    return f"zlayer restore {deployment}/{data.service} --at {_name_time(data)}"
+
+
+def _name_time(data: EarlierData) -> str:
+    return data.backup or datetime.fromtimestamp(data.at, UTC).isoformat(timespec="microseconds")
 
 
 def _give_up(paths: Sequence[str]) -> str:

@@ -3,9 +3,10 @@
 from collections.abc import Mapping, Sequence
 
 from zlayer.base.clock import Clock
-from zlayer.control.rollout.attempts_core import find_base, list_attempts, list_started
+from zlayer.control.rollout.attempts_core import Attempt, find_base, list_attempts, list_started
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.updates.way_back_core import Stored, Trouble, plan_way_back
+from zlayer.model.api import DeploymentProgress
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.updates import KEEP_S, WayBack
@@ -24,24 +25,23 @@ class WaysBack:
         self._clock = clock
 
     def find_trouble(
-        self, record: DeploymentRecord, history: Sequence[RevisionRecord], *, has_failed: bool
+        self, record: DeploymentRecord, history: Sequence[RevisionRecord], progress: DeploymentProgress
     ) -> Trouble | None:
-        """Return the failed updates that concern the present data. `has_failed`: the verdict on the deployment."""
+        """Return the failed updates that concern the present data."""
         revisions, now = {one.revision: one for one in history}, self._clock.now()
         current = revisions.get(record.revision)
         if current is None or record.deleting or not treatment_of(record.spec).is_backed_up:
             return None
-        has_failed = has_failed and (not current.good or now < current.created_at + _NEW_S)
+        verdict, is_new = progress.deployment.verdict, not current.good or now < current.created_at + _NEW_S
+        has_failed = verdict is not None and verdict.state == "failed" and is_new
         base = find_base(revisions, record.revision, has_failed=has_failed)
         if base is None:
             return None
         views = views_of(self._cache, self._tables).values()
         own = (view for view in views if view.allocation.deployment == record.spec.name)
         attempts = list_attempts(revisions, base, list_started(record.revision, record.spec, own))
+        attempts = [one for one in attempts if now < _find_end(revisions, one, now) + KEEP_S]
         if not attempts:
-            return None
-        successor = revisions.get(attempts[-1].revision.revision + 1)
-        if successor is not None and now > successor.created_at + KEEP_S:
             return None
         numbers = {attempt.revision.revision for attempt in attempts}
         runs = (run.value for key, run in self._cache.snapshot(self._tables.runs).items() if key[0] == record.spec.key)
@@ -50,7 +50,8 @@ class WaysBack:
             for run in runs
             if (run.state, run.trigger) == ("running", "deploy") and run.revision in numbers
         ]
-        return Trouble(spec=record.spec, base=base, attempts=attempts, runs=running)
+        stopped = [one.name for one in progress.services if one.status == "stopped" and not one.is_asleep]
+        return Trouble(spec=record.spec, base=base, attempts=attempts, runs=running, stopped=stopped)
 
     def describe(self, trouble: Trouble, files: Mapping[str, Sequence[str]]) -> WayBack | None:
         """See `plan_way_back`."""
@@ -62,8 +63,15 @@ class WaysBack:
         records = self._cache.snapshot(self._tables.data_restores).items()
         restores = (record.value for place, record in records if place[:2] == key)
         done = (one for one in restores if not (one.is_loading or one.is_switching or one.is_former or one.version))
+        backups = self._backups.holdings(deployment, service).backups
         return Stored(
-            backups=self._backups.holdings(deployment, service).backups,
+            backups=backups,
             changes=self._backups.find_changes(deployment, service),
-            restored_at=max((one.at for one in done), default=0.0),
+            restored_at=[*(one.at for one in done), *(one.filled_at for one in backups if one.filled_at)],
         )
+
+
+def _find_end(revisions: Mapping[int, RevisionRecord], attempt: Attempt, now: float) -> float:
+    """Return when the attempt was taken back; `now` if it was not."""
+    later = (one for one in revisions.values() if one.revision > attempt.revision.revision and one.is_way_back)
+    return min((one.created_at for one in later), default=now)

@@ -197,6 +197,7 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     stamp: Stamp | None = None
     is_initial: bool = False  # made only because the service had got other data, before its schedule asked for one
     kept_until: float = 0.0  # Unix seconds: no `keep` removes it earlier
+    filled_at: float = 0.0  # when its restore has last filled host folders, which leaves no RestoreRecord
 
     @property
     def at(self) -> float:
