@@ -37,6 +37,7 @@ SWAGGER_BUTTONS = (
     ".execute",
 )
 NOWHERE = "[...document.links].map(one => one.href).filter(one => /undefined|null|NaN|object/.test(one))"
+VARIABLES = "document.querySelector('[aria-label=Variables].scroll')"  # absent while a new revision's are read
 IS_READ = "document.querySelector('main h1') && !document.body.innerText.includes('Loading…')"
 
 
@@ -164,7 +165,7 @@ async def test_a_crash_and_a_failed_job_are_shown_as_such_and_lead_to_their_logs
             await open_page(browser, link, "#/")
             await browser.until(f"{row_state('db')} === 'state wrong crashing'")
             await browser.until(f"/^state (warn|wrong) failed$/.test({row_state('migrate')})")
-            for subject in ("shop/db", "tasks/migrate"):
+            for subject in ("shop/db", "tasks"):  # the failed job is a part of its failed deploy
                 await browser.run("location.hash = '#/'")
                 logs = f"""document.querySelector('.problems a[href^="#/logs/{subject}"]')"""
                 await browser.until(f"{logs} !== null && document.body.innerText.includes({MARKUP!r})")
@@ -322,7 +323,7 @@ async def test_variables_are_set_pasted_and_removed_at_both_widths(shared: Insta
                 await browser.resize(width, height)
                 assert await browser.run("document.documentElement.scrollWidth <= innerWidth")
                 assert await browser.faults() == []
-                await browser.run("document.querySelector('[aria-label=Variables].scroll').scrollIntoView()")
+                await browser.until(f"{VARIABLES} && ({VARIABLES}.scrollIntoView(), true)")
                 await browser.picture(tmp_path / f"variables-{width}.png")
             typed = "[...document.querySelectorAll('input, textarea')].map(one => one.value).join('')"
             assert "marmot" not in await browser.run(f"document.documentElement.outerHTML + {typed}")

@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import AsyncGenerator
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 from litestar import Controller, Request, Response, delete, get, post
@@ -44,7 +44,7 @@ from zlayer.data.updates.backups_core import asks_for_backups
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
 from zlayer.model.past_logs import MAX_SEARCH_CHARS
-from zlayer.spec import dump, dump_short
+from zlayer.spec import dump, dump_editable
 
 log = logging.getLogger(__name__)
 
@@ -216,10 +216,31 @@ class DeploymentRoutes(Controller):
         return Response(progress, headers={"ETag": etag(progress.deployment.revision)})
 
     @get("/{name:str}/spec", media_type="application/yaml", responses=problems(404))
-    async def get_spec(self, name: FromPath[str], deps: Deps, defaults: FromQuery[bool] = True) -> Response[str]:
-        """Read the deployed file as YAML, including all default values. `defaults=false` leaves these out."""
+    async def get_spec(
+        self,
+        name: FromPath[str],
+        deps: Deps,
+        defaults: FromQuery[bool] = True,
+        short_forms: FromQuery[bool] = False,
+        as_json: FromQuery[bool] = False,
+        revision: Annotated[int, QueryParameter(ge=0)] = 0,
+    ) -> Response[str]:
+        """Read the deployed file as YAML, including all default values.
+
+        `defaults=false` omits these, and each value that other fields imply. `short_forms=true` does the same, and
+        also restores database lines such as `postgres: 17`, their `${URL:…}`, and `release`. `as_json=true` writes
+        the same YAML in the syntax of JSON, for callers without a parser of YAML. `revision` selects a kept
+        revision; the ETag is always that of the current one.
+        """
         record = deps.deployments.record(name)
-        text = await asyncio.to_thread(dump if defaults else dump_short, record.spec)
+        specs = {0: record.spec} | {kept.revision: kept.spec for kept in deps.deployments.history(name)}
+        if revision not in specs:
+            raise NotFoundError(f"revision {revision} of {name} is not kept", fix=f"zlayer rollout history {name}")
+        form: Literal["yaml", "json"] = "json" if as_json else "yaml"
+        if defaults and not short_forms:
+            text = await asyncio.to_thread(dump, specs[revision], form)
+        else:
+            text = await asyncio.to_thread(dump_editable, specs[revision], form, has_short_forms=short_forms)
         return Response(text, media_type="application/yaml", headers={"ETag": etag(record.revision)})
 
     @get("/{name:str}/watch", media_type="application/x-ndjson", responses=problems(404))

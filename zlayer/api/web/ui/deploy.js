@@ -1,10 +1,11 @@
-// Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file.
+// Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file,
+// `#/deploy/NAME/REVISION` with that of an earlier revision.
 
-import { ApiError, getRevision, path, send, sendAndWait } from "./api.js";
+import { ApiError, SIGNED_OUT, getRevision, path, send, sendAndWait } from "./api.js";
 import { CALLER, may, report } from "./actions.js";
 import { changeList } from "./changes.js";
 import { h } from "./dom.js";
-import { errorNotice, heading, loading, section } from "./parts.js";
+import { errorNotice, heading, loading, prose, section } from "./parts.js";
 
 const FILE = "file"; // how the API names the text in messages about mistakes
 const FIRST_APP = `version: v1
@@ -15,16 +16,30 @@ services:
     endpoints:
       - {name: web, protocol: http, port: 80, expose: public}
 `;
+const HINT = "`db: {postgres: 17}` adds a database, and `${URL:db}` in `env` connects to it. `zlayer spec explain` describes every field.";
 
 let text = FIRST_APP;
 let plan = null; // the plan for `text`
 let error = null;
 let isBusy = false;
-let loadedName = ""; // the deployment whose file was loaded; null: load it again
+let loadedPlace = null; // NAME/REVISION of the address for which the file was loaded; null: load it again
+let loadedName = "";
+let loadedText = FIRST_APP;
 let loadedRevision = 0; // 0: `text` is no edit of that file
 
+// Edited files by their place, each with its revision, so that the node refuses one that has become outdated. They may
+// contain passwords, so they stay in memory only.
+const drafts = new Map();
+
 // The deployment may change while the user is on another page.
-window.addEventListener("hashchange", () => (loadedName &&= null));
+window.addEventListener("hashchange", () => {
+  if (loadedPlace !== null && text !== loadedText) drafts.set(loadedPlace, [text, loadedText, loadedRevision]);
+  loadedPlace = null;
+});
+window.addEventListener(SIGNED_OUT, () => {
+  drafts.clear();
+  loadedPlace = null;
+});
 
 // With another name, the text is a copy and no edit.
 const editedRevision = () => (/^deployment:\s*["']?([\w.-]+)/m.exec(text)?.[1].toLowerCase() === loadedName?.toLowerCase() ? loadedRevision : 0);
@@ -33,17 +48,16 @@ const request = () => ({ spec: text, source: FILE, edits: editedRevision() || un
 export const title = ([name]) => (name ? `Deploy ${name}` : "Deploy");
 export const feeds = () => [];
 
-export function view(live, [name = ""], redraw) {
+export function view(live, [name = "", revision = ""], redraw) {
   const head = heading(title([name]));
   if (live.isLoading(CALLER.key)) return [head, loading()];
   // Readers do not load the file, which may contain passwords.
   if (!may(live, "deployer")) return [head, h("p", { class: "notice" }, "Your token may only read.")];
-  if (name !== loadedName) load(name, redraw);
+  if (`${name}/${revision}` !== loadedPlace) load(name, revision, redraw);
   return [head, editor(redraw)];
 }
 
-// The form. The overview of an empty node shows it, too.
-export function editor(redraw) {
+function editor(redraw) {
   const edited = (event) => {
     text = event.currentTarget.value;
     if (plan || error) [plan, error] = [null, null];
@@ -57,6 +71,10 @@ export function editor(redraw) {
   const dropped = (event) => {
     event.preventDefault();
     take(event.dataTransfer.files[0]);
+  };
+  const discard = () => {
+    loadedPlace = null;
+    redraw();
   };
   const submit = (event) => {
     event.preventDefault();
@@ -75,12 +93,14 @@ export function editor(redraw) {
       oninput: edited,
       ondrop: dropped,
     }),
+    h("p", { class: "quiet" }, prose(HINT)),
     error && mistakes(error),
-    plan && changes(plan),
+    plan && planSection(plan),
     h(
       "div",
       { class: "controls" },
       h("button", { type: "submit", class: "primary", disabled: isBusy }, plan?.is_changed ? "Deploy" : "Show changes"),
+      (text !== loadedText || error) && h("button", { type: "button", key: "discard", onclick: discard }, "Discard my changes"),
       h("label", { for: "upload", class: "unseen" }, "Choose a file"),
       h("input", {
         id: "upload",
@@ -92,13 +112,16 @@ export function editor(redraw) {
   );
 }
 
-async function load(name, redraw) {
-  loadedName = name;
-  [text, loadedRevision, plan, error] = [name ? "" : FIRST_APP, 0, null, null];
-  if (!name) return;
+async function load(name, revision, redraw) {
+  const place = `${name}/${revision}`;
+  const draft = drafts.get(place);
+  drafts.delete(place);
+  [loadedPlace, loadedName, plan, error] = [place, name, null, null];
+  [text, loadedText, loadedRevision] = draft ?? (name ? ["", "", 0] : [FIRST_APP, FIRST_APP, 0]);
+  if (draft || !name) return;
   await attempt(redraw, async () => {
-    const loaded = await getRevision(path("deployments", name, "spec"), { defaults: "false" });
-    if (name === loadedName) [text, loadedRevision] = loaded;
+    const [loaded, current] = await getRevision(path("deployments", name, "spec"), { short_forms: true, revision });
+    if (place === loadedPlace) [text, loadedText, loadedRevision] = [loaded, loaded, current];
   });
 }
 
@@ -113,7 +136,7 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
     if (!(problem instanceof ApiError)) error = { message: lost, details: [] };
     else error = problem;
     if (problem.status === 412 && editedRevision()) {
-      error = { message: `${loadedName} has changed since revision ${loadedRevision}. Reload the page, and edit it again.`, details: [] };
+      error = { message: `${loadedName} has changed since revision ${loadedRevision}. Copy what you need, discard your changes, and edit it again.`, details: [] };
     }
   } finally {
     isBusy = false;
@@ -124,25 +147,28 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
 const check = (redraw) =>
   attempt(redraw, async () => (plan = await send("POST", path("plan"), request())));
 
-async function deploy(redraw) {
-  const { deployment, revision } = plan;
+function deploy(redraw) {
+  const lost = `The connection was lost, so ${plan.deployment} may or may not have been deployed. Show the changes again.`;
+  const run = async () => {
+    await deployPlanned(plan, request()).finally(() => (plan = null));
+    loadedText = text; // no longer a draft
+  };
+  return attempt(redraw, run, lost);
+}
+
+// Deploys the request whose plan the user has seen, unless the deployment has changed since, and opens its page.
+export async function deployPlanned({ deployment, revision, losses }, planned) {
   const unchanged = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
   // The user has seen the plan's losses above the button
-  const accepts_losses = plan.losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
-  const run = () => sendAndWait(path("deployments"), { ...request(), accepts_losses }, unchanged);
-  const lost = `The connection was lost, so ${deployment} may or may not have been deployed. Show the changes again.`;
-  await attempt(redraw, async () => {
-    try {
-      await run();
-    } catch (problem) {
-      plan = null;
-      if (problem.status === 412) problem.message = `${deployment} was changed in the meantime: show the changes again.`;
-      throw problem;
-    }
-    plan = null;
-    location.hash = `#/deployment/${encodeURIComponent(deployment)}`;
-    report(`${deployment} is being deployed`, "good");
-  }, lost);
+  const accepts_losses = losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
+  try {
+    await sendAndWait(path("deployments"), { ...planned, accepts_losses }, unchanged);
+  } catch (problem) {
+    if (problem.status === 412) problem.message = `${deployment} was changed in the meantime: show the changes again.`;
+    throw problem;
+  }
+  location.hash = `#/deployment/${encodeURIComponent(deployment)}`;
+  report(`${deployment} is being deployed`, "good");
 }
 
 // Each mistake with a button that selects its line.
@@ -157,7 +183,7 @@ function mistakes(problem) {
         "li",
         { key: whole, class: "wrong" },
         Number(line) > 0 && h("button", { type: "button", onclick: () => select(Number(line)) }, `Line ${line}`),
-        h("span", { class: "text" }, what),
+        h("span", { class: "text" }, prose(what)),
       ),
     ),
   );
@@ -171,13 +197,13 @@ function select(line) {
   field.setSelectionRange(start, start + (lines[line - 1] ?? "").length);
 }
 
-function changes(found) {
+export function planSection(found) {
   if (!found.is_changed) return h("p", { class: "notice", key: "plan" }, "Nothing would change.");
   const about = found.revision ? `revision ${found.revision} → ${found.next_revision}` : "new";
   return section(
     `Changes of ${found.deployment}: ${about}`,
-    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, one.what, one.fix && `; ${one.fix}`)),
-    found.warnings.map((one) => h("p", { class: "notice", key: one }, one)),
+    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, prose(one.fix ? `${one.what}; ${one.fix}` : one.what))),
+    found.warnings.map((one) => h("p", { class: "notice", key: one }, prose(one))),
     changeList(found.fields),
   );
 }

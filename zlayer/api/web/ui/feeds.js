@@ -19,6 +19,8 @@ export const JOBS = plain("jobs", 5, "jobs");
 export const CRONS = plain("crons", 15, "cron");
 export const VOLUMES = plain("volumes", 3, "volumes");
 export const DATA_BACKUPS = plain("data backups", 10, "data-backups");
+export const BACKUP_TARGETS = plain("backup targets", 10, "backup-targets");
+export const NOTICE_TARGETS = plain("notice targets", 10, "notices", "targets");
 // The present traffic of each service, as [{at, current}] for the last minutes in which the page was open.
 export const TRAFFIC = {
   key: "traffic",
@@ -103,7 +105,7 @@ export const deployment = (name) => ({
   every_s: 1.5,
   read: () => get(path("deployments", name, "status")),
 });
-export const revisions = (name) => plain(`revisions ${name}`, 10, "deployments", name, "revisions");
+export const revisions = (name) => plain(`revisions ${name}`, 4, "deployments", name, "revisions");
 // The revisions up to `newest`, which do not change.
 export const pastRevisions = (name, newest) => plain(`revisions ${name} ${newest}`, 600, "deployments", name, "revisions");
 export const variables = (name, service) =>
