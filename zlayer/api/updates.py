@@ -36,7 +36,9 @@ async def back_up(
     """Make the backups that `update: {backup: true}` asks for. Raises UpdateBackupError."""
     if is_skipped or before is None or deps.data.update_backups is None:
         return MadeBackups()
-    return await deps.data.update_backups.make(before.spec, after)
+    good = (revision for revision in deps.deployments.history(before.spec.name) if revision.good)
+    has_run = {name for revision in good for name in revision.spec.services}
+    return await deps.data.update_backups.make(before.spec, after, has_run)
 
 
 async def restart_services(
@@ -54,7 +56,7 @@ async def restart_services(
     check_revision(record, spec.name, revision)
     names: Collection[str] = [name for name in spec.services if service in ("", name)]
     plan = plan_restart(spec, names, digests)
-    await check_restart(deps, spec, plan.digests, plan.digests, given_up)
+    warnings = await check_restart(deps, spec, plan.digests, plan.digests, given_up)
     made = await back_up(deps, record, with_digests(spec, plan.digests), is_skipped=no_backup)
     if made.ids:  # a deploy during the backups may have changed the images' names
         revision = record.revision
@@ -65,7 +67,7 @@ async def restart_services(
         by=caller_name(request),
         traceparent=request.headers.get("traceparent", ""),
     )
-    return Restarted(record=restarted, backups=made.ids, warnings=plan.warnings + made.warnings)
+    return Restarted(record=restarted, backups=made.ids, warnings=warnings + plan.warnings + made.warnings)
 
 
 async def find_way_back(deps: ServerDeps, deployment: str) -> WayBack | None:
@@ -73,10 +75,8 @@ async def find_way_back(deps: ServerDeps, deployment: str) -> WayBack | None:
     ways, record = deps.data.ways_back, deps.deployments.record(deployment)
     if ways is None:
         return None
-    verdict = deps.deployments.get(deployment).verdict
-    has_failed = verdict is not None and verdict.state == "failed"
-    trouble = ways.find_trouble(record, deps.deployments.history(deployment), has_failed=has_failed)
+    trouble = ways.find_trouble(record, deps.deployments.history(deployment), deps.deployments.progress(deployment))
     if trouble is None:
         return None
-    touched = [*trouble.stopped, *(service.name for service in trouble.data_services)]
+    touched = [*trouble.apps, *(service.name for service in trouble.data_services)]
     return ways.describe(trouble, await list_files_of_restart(deps, record.spec, touched))

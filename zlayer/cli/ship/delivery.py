@@ -78,7 +78,7 @@ class Delivery:
         self._builds = {name: one for name, one in builds.items() if one is not None and self._build is not None}
         self._contexts = find_outside(source.folder, {name: one.context for name, one in self._builds.items()})
         self._has_passwords = self.source is not source
-        self._commit = git_note(source.folder) if self._is_project else ""
+        self._commit = git_note(source.folder, source.files if source.made_from else ()) if self._is_project else ""
         self._request = replace(
             self.source.request(is_remote=client.is_remote),
             note=self._commit if build is not None else "",
@@ -246,11 +246,14 @@ class Delivery:
         own_files = {*(values.origins.own_files if values else ()), *(files.production.own if files else ())}
         root = find_root(self.source.folder)
         contexts = {short_hash(os.path.relpath(path, root)) for path in self._contexts.values()}
+        stated = self.source.stated_ports
         origins = replace(
             self._origins,
             own_files=tuple(sorted(own_files)),
             contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
             guesses=self.source.guesses or (view.origins or Origins()).guesses,
+            guards_databases=self.source.guards_databases(self._deployed),
+            stated_ports=(view.origins or Origins()).stated_ports if stated is None else stated,
             paths=files.records if files is not None else {},
             project=name_project(self.source.folder) if values is not None else (),
         )
