@@ -5,7 +5,7 @@
 
 import { CALLER, isLimited, may } from "./actions.js";
 import { reachedHost } from "./address.js";
-import { get, getRevision, path, send, sendAndWait } from "./api.js";
+import { get, getRevision, now, path, send, sendAndWait } from "./api.js";
 import { deployPlanned, planSection } from "./deploy.js";
 import { h } from "./dom.js";
 import { dnsAdvice } from "./domains.js";
@@ -18,6 +18,7 @@ import { ASKING, repoOf, showRun } from "./run.js";
 const TITLES = { domain: "Add a domain", memory: "Change memory", database: "Add a database", compose: "Edit the compose file" };
 const COMPOSE_FILE = "compose.yaml"; // of a pasted file, on the server
 const OWN_FILE = "zlayer.yaml";
+const SOURCE_AGE_S = 10;
 
 const form = new Form("change", {});
 const composeForm = new Form("pasted", { owner: "", compose: "", env: "" });
@@ -41,19 +42,22 @@ async function readFile(name) {
   return [JSON.parse(text), revision];
 }
 
-// The file of a revision, and where it comes from.
+const readPasted = async ({ id }) => (await get(path("repos", id, "files"))).files[COMPOSE_FILE];
+
+// The file of a revision, and where it comes from. The key has no revision, so a form stays while a newer file loads.
 const sourceOf = (name, revision, canPaste) => ({
-  key: `source ${name} ${revision}`,
-  every_s: 10,
-  read: async () => {
+  key: `source ${name}`,
+  every_s: 0.5,
+  read: async (known) => {
+    if (known?.revision === revision && now() - known.readAt < SOURCE_AGE_S) return known;
     const [[file], { origins }, named] = await Promise.all([
       readFile(name),
       get(path("deployments", name, "origins")),
       repoOf(name).read(),
     ]);
     const repo = origins ? named : null; // a declined run leaves its record under the name
-    const pasted = repo?.url === "" && canPaste ? (await get(path("repos", repo.id, "files"))).files[COMPOSE_FILE] : null;
-    return { file, origins, repo, pasted };
+    const pasted = repo?.url === "" && canPaste ? await readPasted(repo) : null;
+    return { file, origins, repo, pasted, revision, readAt: now() };
   },
 });
 
@@ -123,7 +127,7 @@ function changeForm(live, kind, source) {
   const { values, preview } = form;
   const fields = FIELDS[kind](file, live);
   if (pasted && kind === "domain") {
-    const submit = () => paste(live, source.repo, { compose: pasted, hosts: [hostOption(file, values)] }, form);
+    const submit = async () => paste(live, source.repo, { compose: await readPasted(source.repo), hosts: [hostOption(file, values)] }, form);
     return form.view("Show the plan", submit, fields);
   }
   if (origins) {
