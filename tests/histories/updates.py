@@ -117,7 +117,6 @@ class History:
         self._live, self._newest, self._word = 1, 1, 0
         self._failed: list[int] = []  # versions that have migrated since the live one, and were taken back
         self._safe: set[int] | None = None  # the rows that the way back must return; None: no backup was promised
-        self._has_undone = False  # one of the failed versions has worked
         self.log: list[str] = []
         self.ways_back = 0
 
@@ -185,11 +184,9 @@ class History:
             self.log.append("undo")
             await world.call("POST", f"{SHOP}/undo", {}, accepts_losses=True)
             await self._settle()
-            is_live = False
-            if not self._has_undone:  # a version that has worked ends the failures before it
-                self._failed, self._has_undone = [], True
+            is_live, self._failed = False, []  # a version that has worked ends the failures before it
         if is_live:
-            self._live, self._failed, self._safe, self._has_undone = version, [], None, False
+            self._live, self._failed, self._safe = version, [], None
         elif has_migrated:
             if not self._failed:
                 self._safe = rows if is_promised or self._is_continuous else None
@@ -236,7 +233,6 @@ class History:
         if self._find_version() != self._live or await world.call("GET", f"{SHOP}/way-back"):
             raise ViolationError("the way back has not ended at the earlier version")
         self._failed, self._safe, self.ways_back = [], None, self.ways_back + 1
-        self._has_undone = False
 
     async def _type(self, command: str) -> None:
         match command.split()[1:]:

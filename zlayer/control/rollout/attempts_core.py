@@ -67,15 +67,14 @@ def find_base(revisions: Mapping[int, RevisionRecord], current: int, *, has_fail
         return revisions.get(failed.restores)
     if present.restores is not None:
         return revisions.get(present.restores)
-    working = (one for one in revisions.values() if one.revision < current and _has_worked(one))
-    return max(working, key=lambda one: one.revision, default=None)
+    return _find_working(revisions, current)
 
 
 def list_attempts(
     revisions: Mapping[int, RevisionRecord], base: RevisionRecord, started_now: Mapping[str, float]
 ) -> Sequence[Attempt]:
-    """Return the attempts since the deploy of the code of `base`, the oldest first. One that has worked ends those
-    that had failed before it. A way back is no attempt: its code has run on the data before.
+    """Return the attempts since the deploy of the code of `base`, the oldest first. One that has worked, in place
+    of the working code of `base`, ends those before it. A way back is no attempt: its code has run on the data before.
 
     `started_now`: `list_started` of the newest revision.
     """
@@ -88,8 +87,9 @@ def list_attempts(
             started = dict(started_now)
         services = [one for one in _list_suspects(base, revision) if one.name in started]
         if services and not revision.is_way_back:
-            if _has_worked(revision) and not any(_has_worked(earlier.revision) for earlier in attempts):
-                attempts = [one for one in attempts if not list_new_code(revision.spec, one.revision.spec)]
+            replaced = _find_working(revisions, number)
+            if _has_worked(revision) and replaced is not None and not list_new_code(base.spec, replaced.spec):
+                attempts = [one for one in attempts if one.revision.revision > replaced.revision]
             at = min(started[service.name] for service in services)
             attempts.append(Attempt(revision=revision, services=tuple(services), at=at))
     return attempts
@@ -107,6 +107,11 @@ def list_needed_revisions(revisions: Mapping[int, RevisionRecord]) -> set[int]:
         if revision.created_at > since and (is_taken_back or not revision.good):
             needed |= {number - 1, number, number + 1}
     return needed
+
+
+def _find_working(revisions: Mapping[int, RevisionRecord], before: int) -> RevisionRecord | None:
+    working = (one for one in revisions.values() if one.revision < before and _has_worked(one))
+    return max(working, key=lambda one: one.revision, default=None)
 
 
 def _has_worked(revision: RevisionRecord) -> bool:

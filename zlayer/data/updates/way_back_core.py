@@ -20,6 +20,7 @@ from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import saved_folders
 from zlayer.model.storage.updates import EarlierData, WayBack
 
+_MAX_OFFERS = 4
 _FIELD = "`update: {backup: true}`"
 
 
@@ -28,7 +29,7 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
 
     backups: Sequence[DataBackup] = ()  # the newest first
     changes: ContinuousRecord = ContinuousRecord()
-    restored_at: Sequence[float] = ()  # when restores have replaced its data
+    restores: Mapping[float, str] = {}  # by the time at which it has replaced the data: the ID of a backup
 
 
 class Trouble(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +72,7 @@ def plan_way_back(trouble: Trouble, stored: Mapping[str, Stored], files: Mapping
     trouble, last = _without_restored(trouble, stored), trouble.attempts[-1]
     if not trouble.data_services:
         return _describe_outside(trouble)
-    concerned = [one for one in trouble.data_services if max(stored[one.name].restored_at, default=0.0) < last.at]
+    concerned = [one for one in trouble.data_services if max(stored[one.name].restores, default=0.0) < last.at]
     if not concerned:
         return None
     found = {one.name: _choose_data(trouble.attempts[0], one.name, stored[one.name]) for one in concerned}
@@ -92,15 +93,19 @@ def plan_way_back(trouble: Trouble, stored: Mapping[str, Stored], files: Mapping
         data=tuple(data),
         look_first=f"{_write_restore(trouble.spec.name, data[0])} --beside",
         commands=tuple(_list_commands(trouble, data, stops, files)),
-        notes=(*_offer_later_data(last, data, stored), *notes),
+        notes=(*_offer_later_data(trouble, data, stored), *notes),
     )
 
 
 def _without_restored(trouble: Trouble, stored: Mapping[str, Stored]) -> Trouble:
-    """Leave out the attempts after which an operator has restored data and tried again. So all data is of one time."""
-    last = trouble.attempts[-1]
-    restored_at = max((at for one in stored.values() for at in one.restored_at if at < last.at), default=0.0)
-    return msgspec.structs.replace(trouble, attempts=[one for one in trouble.attempts if one.at > restored_at])
+    """Leave out the attempts after which an operator has restored data and tried again, and those before the backup
+    with which the operator has begun this way back. So all data is of one time."""
+    last, restores = trouble.attempts[-1], [pair for one in stored.values() for pair in one.restores.items()]
+    restored_at = max((at for at, _ in restores if at < last.at), default=0.0)
+    attempts = [one for one in trouble.attempts if one.at > restored_at]
+    _, chosen = max((pair for pair in restores if pair[0] >= last.at), default=(0.0, ""))
+    first = next((index for index, one in enumerate(attempts) if chosen in one.revision.backups.values()), 0)
+    return msgspec.structs.replace(trouble, attempts=attempts[first:])
 
 
 def _choose_data(attempt: Attempt, service: str, stored: Stored) -> EarlierData | None:
@@ -114,12 +119,20 @@ def _choose_data(attempt: Attempt, service: str, stored: Stored) -> EarlierData 
     return None if backup is None else EarlierData(service=service, at=backup.made_at, backup=backup.id)
 
 
-def _offer_later_data(last: Attempt, data: Sequence[EarlierData], stored: Mapping[str, Stored]) -> Iterator[str]:
-    """Only the operator knows whether the earlier attempts were harmless."""
-    later = [_choose_data(last, one.service, stored[one.service]) or one for one in data]
-    if later != list(data):
-        choices = " and ".join(f"--at {_name_time(one)} for {one.service}" for one in later)
-        yield f"if the app worked until revision {last.revision.revision}, you lose fewer rows with {choices}"
+def _offer_later_data(trouble: Trouble, data: Sequence[EarlierData], stored: Mapping[str, Stored]) -> list[str]:
+    """Only the operator knows which attempts were harmless."""
+    notes = []
+    for attempt in trouble.attempts[1:]:
+        found = (_choose_data(attempt, one.service, stored[one.service]) for one in data)
+        later = [one for one in found if one is not None and one not in data]
+        if len(later) == len(data):
+            choices = " and ".join(f"--at {_name_time(one)} for {one.service}" for one in later)
+            notes.append(
+                f"if the app worked until revision {attempt.revision.revision}, you lose fewer rows with {choices}"
+            )
+    if len(notes) > _MAX_OFFERS:
+        notes[_MAX_OFFERS:] = [f"for the backups of later attempts: zlayer rollout history {trouble.spec.name} -o json"]
+    return notes
 
 
 def _list_stops(trouble: Trouble, data: Sequence[EarlierData]) -> list[str]:

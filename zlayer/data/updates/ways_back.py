@@ -67,7 +67,7 @@ class WaysBack:
         return Stored(
             backups=backups,
             changes=self._backups.find_changes(deployment, service),
-            restored_at=[*(one.at for one in done), *(one.filled_at for one in backups if one.filled_at)],
+            restores={one.at: one.backup for one in done} | {one.filled_at: one.id for one in backups if one.filled_at},
         )
 
 
