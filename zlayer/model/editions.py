@@ -59,6 +59,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Origins.guesses": 7,
         "Origins.guards_databases": 7,
         "Origins.stated_ports": 7,
+        "Origins.own_mounts": 7,
         "Deployment.reaches": 7,
         "Deployment.overridden": 7,
         "StoredVariable.reach": 7,

@@ -53,6 +53,8 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # outside of volumes unasked, also without `disposable`
     guards_databases: bool = False
     stated_ports: tuple[int, ...] | None = None  # by the Dockerfile or code from which `ship` wrote the file
+    # By service of a compose project: the targets of the named volumes that its deployment file adds. None: unknown
+    own_mounts: dict[str, tuple[str, ...]] | None = None
 
     @property
     def given_secrets(self) -> set[str]:

@@ -163,6 +163,27 @@ def test_an_own_dockerfile_loses_its_database_only_on_purpose(server: AppServer,
     server.type(fresh, "down", "own")
 
 
+def test_a_fresh_checkout_of_a_compose_project_keeps_the_volume_of_its_own_file(
+    server: AppServer, tmp_path: Path
+) -> None:
+    files = {
+        "compose.yaml": "services: {web: {image: 'node:22-slim', command: [sleep, '1000'], stop_grace_period: 1s}}"
+    }
+    first = write_app(tmp_path / "first/composed", files)
+    server.type(first, "ship", "--yes")
+    with (first / "zlayer.yaml").open("a") as file:
+        file.write("services: {web: {volumes: [{name: rows, target: /rows}]}}\n")
+    server.type(first, "ship", "--yes")
+    server.type(first, "exec", "composed/web", "--", "touch", "/rows/third")
+    fresh = write_app(tmp_path / "second/composed", files)
+    server.type(fresh, "ship", "--yes")
+    assert "third" in server.type(fresh, "exec", "composed/web", "--", "ls", "/rows")
+    renamed = write_app(tmp_path / "third/composed", {"compose.yaml": files["compose.yaml"].replace("web", "app")})
+    assert "add --leave-volume rows" in server.type(renamed, "ship", "--yes", code=1)
+    server.type(renamed, "ship", "--yes", "--leave-volume", "rows")
+    server.type(renamed, "down", "composed")
+
+
 def write_server(folder: Path, code: str) -> Path:
     files = {".nvmrc": "22\n", "package.json": package(scripts={"start": "node main.js"}), "main.js": code}
     return write_app(folder, files)

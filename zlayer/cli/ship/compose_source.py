@@ -3,7 +3,7 @@
 import contextlib
 import os
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
@@ -12,7 +12,14 @@ import click
 import msgspec
 
 from zlayer.cli.ship.addresses.kept_addresses import has_hosts, list_compose_hosts
-from zlayer.cli.ship.compose_section import replace_compose, write_compose
+from zlayer.cli.ship.compose_section import (
+    list_jobs,
+    list_own_mounts,
+    read_name,
+    read_services,
+    replace_compose,
+    write_compose,
+)
 from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
@@ -33,6 +40,7 @@ from zlayer.cli.ship.values.kept_values import choose_removed, find_example
 from zlayer.cli.ship.values.missing_values import find_doubtful, refuse_new_variables, refuse_placeholders
 from zlayer.cli.ship.values.values_core import without_values
 from zlayer.cli.ship.values.visible_secrets import describe_visible_secrets
+from zlayer.cli.ship.volumes.compose_volumes import keep_own_volumes
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient
 from zlayer.config import SpecLimits
@@ -40,12 +48,13 @@ from zlayer.convert import Converted, Direct, Disk, Needs, convert, deployment_n
 from zlayer.convert.project import Reader, find_project_name, read_values
 from zlayer.convert.value_sources import Git
 from zlayer.errors import InvalidError, NotFoundError, SpecError
-from zlayer.model.deployment import Service, environment_deployment
+from zlayer.model.deployment import Deployment, Service, environment_deployment
+from zlayer.model.editions import INTRODUCED_IN
 from zlayer.model.origins import Origins, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.database_ports import database_port
 from zlayer.model.storage.written_data import find_database, secret_in
-from zlayer.spec import Compose, Located, Parsed, SpecInvalidError, read_compose, read_located, write_plain
+from zlayer.spec import Compose, Parsed, SpecInvalidError, read_compose, read_located, write_plain
 
 _OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
 _NOT_READ = f"is not in `compose` of {FILE}, although docker compose reads it. If it is for production, add it there"
@@ -82,16 +91,17 @@ def read_compose_source(
     *,
     copies_files: bool = False,
     dialog: Dialog = ASKING,
+    left_volumes: Collection[str] | None = None,
 ) -> Source | None:
     """Return the project of a compose file, or of a deployment file with `compose`; None for any other file.
 
     `target`: environment and branch. `find_hosts`: from a caller that writes the deployment file; it returns further
-    hosts, and is told whether the project is new. `copies_files`: convert as `zlayer convert` does. Raises
-    InvalidError, NotFoundError, SpecError, ApiError.
+    hosts, and is told whether the project is new. `copies_files`: convert as `zlayer convert` does.
+    `left_volumes`: see `Reading`. Raises InvalidError, NotFoundError, SpecError, ConflictError, ApiError.
     """
     if (project := _find_project(file, text, is_deployed=client is not None)) is None:
         return None
-    reader = _ProjectReader(project, client, target, dialog)
+    reader = _ProjectReader(project, client, target, dialog, left_volumes)
     needs_host = project.made_from is not None and not has_hosts(reader.deployed)
     hosts = find_hosts(needs_host) if find_hosts is not None else ()
     is_first = project.made_from is not None and client is not None and not reader.deployed.is_running
@@ -111,14 +121,21 @@ def read_compose_source(
 class _ProjectReader:
     """Converts a project for one deployment of one server."""
 
-    def __init__(self, project: _Project, client: ApiClient | None, target: tuple[str, str], dialog: Dialog) -> None:
+    def __init__(
+        self,
+        project: _Project,
+        client: ApiClient | None,
+        target: tuple[str, str],
+        dialog: Dialog,
+        left_volumes: Collection[str] | None,
+    ) -> None:
         self._client, (self._environment, self._branch) = client, target
-        self._dialog = dialog
+        self._dialog, self._left_volumes = dialog, left_volumes
         self._examples: set[str] = set()  # files with variables that count as empty
         dotenv = Path(project.files[0]).with_name(".env")
         self._variables = without_exported(os.environ, dotenv) if self._environment else os.environ
         self._kept: Collection[str] = ()  # files with variables of which the server has a record
-        name = _name_in(project.text)
+        name = read_name(project.text)
         self._name = name or deployment_name(find_project_name(project.files, self._read, self._variables))
         self.deployed = Deployed() if client is None else read_deployed(client, self._name, *target)
         if self.deployed.view.is_deleted and not _is_same_project(project, self.deployed.origins):
@@ -150,7 +167,7 @@ class _ProjectReader:
             compose_files=project.files,
         )
         parse = cache(partial(short.parse_text, project.text or header + write_compose(compose)))
-        if not _services_in(project.text):  # they could hide a mistake for which the conversion removes a field
+        if not read_services(project.text):  # they could hide a mistake for which the conversion removes a field
             direct = msgspec.structs.replace(direct, is_valid=lambda text: not parse(text).errors)
         run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
         converted = run(moves_passwords=True)
@@ -169,6 +186,13 @@ class _ProjectReader:
             requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
             section = write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
             own = header + section
+            if self._client is not None and not self._environment:
+                parse_with = partial(_parse_with, short, own, converted.text)
+                volumes = keep_own_volumes(self._client, self.deployed, parse_with, self._left_volumes)
+                remarks += volumes.remarks
+                if volumes.section:
+                    own += volumes.section
+                    parse = cache(partial(short.parse_text, own))
             remarks += self._check_images(project.made_from, converted.needs, parse(converted.text))
         elif tuple(hosts.values()) != compose.hosts:
             own = replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
@@ -262,7 +286,7 @@ class _ProjectReader:
             secret_owner=environment_deployment(self._name, self._environment).lower(),
             is_remote=self._client is not None and self._client.is_remote,
             copies_files=copies_files,
-            jobs=_jobs_in(project.text),
+            jobs=list_jobs(project.text),
             running_env={name: service.get("env") or {} for name, service in running.services.items()},
             running_files={name: service.get("files") or () for name, service in running.services.items()},
             running_volumes={(name, volume["target"]) for name, volume in running.mounts if "name" in volume},
@@ -346,23 +370,8 @@ def _is_same_project(project: _Project, origins: Origins | None) -> bool:
     )
 
 
-def _name_in(text: str) -> str:
-    name = _value_at(read_located(text, source="", limits=SpecLimits()), "deployment")
-    return name if isinstance(name, str) else ""
-
-
-def _services_in(text: str) -> Mapping[str, Located]:
-    services = _value_at(read_located(text, source="", limits=SpecLimits()), "services")
-    return services if isinstance(services, dict) else {}
-
-
-def _jobs_in(text: str) -> frozenset[str]:
-    entries = _services_in(text).items()
-    return frozenset(name for name, service in entries if _value_at(service, "rtype") in ("job", "cron"))
-
-
-def _value_at(located: Located, key: str) -> object:
-    return located.value[key].value if isinstance(located.value, dict) and key in located.value else None
+def _parse_with(source: Source, text: str, converted: str, section: str) -> Deployment | None:
+    return source.parse_text(text + section, converted).deployment
 
 
 def _complete(
@@ -381,8 +390,10 @@ def _complete(
     refuse_placeholders([parsed.merged, *secrets.values(), *map(str, converted.remarks)], deployed)
     remarks, old = _list_remarks(source, converted, services), (deployed.origins or Origins()).remarks
     first = os.path.relpath(source.compose_files[0], source.folder)
+    records_mounts = deployed.view.edition >= INTRODUCED_IN["Origins.own_mounts"]
     origins = msgspec.structs.replace(
         converted.values.origins,
+        own_mounts=list_own_mounts(source.own_text, converted.text, services) if records_mounts else None,
         compose_file=first,
         own_files=tuple(outside.production.own),
         consents=outside.consents,

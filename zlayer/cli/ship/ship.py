@@ -150,6 +150,7 @@ def ship(
         dialog=dialog,
         find_hosts=cache(partial(_find_hosts, hosts)),  # asks only once
         find_port=partial(_find_port, port, builds, path),
+        left_volumes=left_volumes,
     )
     source = read_project(reading(file=path))
     if source.made_from is None and source.merged is None:
@@ -157,7 +158,7 @@ def ship(
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
-    if source.made_from is not None and not source.compose_files:  # a compose file states its volumes itself
+    if source.made_from is not None and not source.compose_files:  # a compose project has kept its volumes
         from zlayer.cli.ship.volumes.kept_volumes import keep_volumes, read_mounted  # slow to import
 
         source = keep_volumes(source, read_mounted(client, source.parse().name), left_volumes, dialog)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from rig.cli.source_apps import HELLO, write_app
 
 from zlayer.cli.ship.apps.kept_guesses import GUESSES
@@ -17,7 +18,7 @@ from zlayer.client.api_client import ApiError
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.deployment import Volume
 from zlayer.model.origins import Origins, OriginsView
-from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, ServiceMount
+from zlayer.model.storage.mounted_volumes import MountedVolume, MountedVolumes, ServiceMount, describe_mounts
 
 Ship = Callable[..., Source]
 HOST = "shop.example.com"
@@ -33,6 +34,7 @@ class Server:
 
     def __init__(self, running: Source | None, volumes: MountedVolumes) -> None:
         origins = Origins(guesses=GUESSES, stated_ports=running.stated_ports) if running else None
+        origins = running.values.origins if running and running.values else origins
         view = OriginsView(
             spec=running.text if running else "", origins=origins, edition=GUESSES, may_store_secrets=True
         )
@@ -55,6 +57,7 @@ def ship(tmp_path: Path) -> Ship:
         hosts: Sequence[str] = (),
         port: int = 0,
         volumes: MountedVolumes | None = None,
+        leave: Sequence[str] = (),
     ) -> Source:
         def find_port(exposed: list[int]) -> int:
             if not (port or exposed):
@@ -68,7 +71,9 @@ def ship(tmp_path: Path) -> Ship:
         checkout = write_app(tmp_path / str(len([*tmp_path.iterdir()])) / "shop", files)
         client = Server(running, volumes or MountedVolumes())
         return read_project(
-            Reading(file=find_file(checkout), client=client, find_hosts=find_hosts, find_port=find_port)
+            Reading(
+                file=find_file(checkout), client=client, find_hosts=find_hosts, find_port=find_port, left_volumes=leave
+            )
         )
 
     return read
@@ -185,3 +190,56 @@ def test_a_refusal_names_only_the_files_that_such_a_project_has(ship: Ship) -> N
     with pytest.raises(ConflictError) as refused:
         keep_volumes(ship(DOCKERFILE), MountedVolumes(services=("db",), volumes=(mount("db"),)), (), Dialog())
     assert refused.value.fix.startswith("commit the zlayer.yaml that")
+
+
+PGDATA = "/var/lib/postgresql/data"
+WITH_DATABASE = """
+services:
+  api: {image: api, volumes: ['files:/files']}
+  db: {image: 'postgres:16', environment: {POSTGRES_HOST_AUTH_METHOD: trust}}
+volumes: {files: {}, renamed: {}}
+"""
+OWN_FILE = f"""version: v1
+deployment: shop
+compose: [compose.yaml]
+services:
+  db: {{volumes: [{{name: db-data, target: {PGDATA}}}]}}
+  api: {{volumes: [{{name: uploads, target: /uploads/}}]}}
+"""
+
+
+def ship_without_own_file(ship: Ship, running: Source, compose: str, leave: Sequence[str] = ()) -> Source:
+    return ship({"compose.yaml": compose}, running, volumes=describe_mounts(running.parse(), "built/"), leave=leave)
+
+
+def list_volumes(source: Source) -> set[str | None]:
+    return {one.name for service in source.parse().services.values() for one in service.volumes}
+
+
+def test_a_compose_project_keeps_the_volumes_of_its_lost_file_in_each_checkout(ship: Ship) -> None:
+    first = ship({"compose.yaml": WITH_DATABASE, "zlayer.yaml": OWN_FILE})
+    second = ship_without_own_file(ship, first, WITH_DATABASE)
+    third = ship_without_own_file(ship, second, WITH_DATABASE)
+    written = ship({"compose.yaml": WITH_DATABASE, "zlayer.yaml": third.files[third.path]})
+    assert [one.parse().services for one in (second, third, written)] == [first.parse().services] * 3
+    assert f"kept      the volume db-data of shop, at {PGDATA} in db" in second.remarks
+
+
+@pytest.mark.parametrize(("mounts", "names"), [("[]", set()), ("['renamed:/files']", {"renamed"})])
+def test_the_volumes_of_a_compose_file_follow_that_file(ship: Ship, mounts: str, names: set[str]) -> None:
+    first = ship({"compose.yaml": WITH_DATABASE, "zlayer.yaml": OWN_FILE})
+    second = ship_without_own_file(ship, first, WITH_DATABASE.replace("['files:/files']", mounts))
+    assert list_volumes(second) == {"db-data", "uploads", *names}
+
+
+def test_a_volume_of_the_lost_file_without_its_service_stops_the_ship_until_it_is_left(ship: Ship) -> None:
+    first, renamed = ship({"compose.yaml": WITH_DATABASE, "zlayer.yaml": OWN_FILE}), WITH_DATABASE.replace("db:", "pg:")
+    with pytest.raises(ConflictError, match=r"--leave-volume db-data$"):
+        ship_without_own_file(ship, first, renamed)
+    assert list_volumes(ship_without_own_file(ship, first, renamed, ["db-data"])) == {"files", "uploads"}
+
+
+def test_without_a_record_only_a_database_keeps_its_volume(ship: Ship) -> None:
+    first = ship({"compose.yaml": WITH_DATABASE, "zlayer.yaml": OWN_FILE})
+    earlier = replace(first, values=replace(first.values, origins=replace(first.values.origins, own_mounts=None)))
+    assert list_volumes(ship_without_own_file(ship, earlier, WITH_DATABASE)) == {"files", "db-data"}

@@ -28,7 +28,9 @@ def read(reading: Reading) -> Source | None:
     if (is_stdin(file) or not file.exists()) and is_compose(text):
         return None  # the parser explains it
     target = reading.environment, reading.branch
-    project = read_compose_source(file, text, reading.client, target, reading.find_hosts, dialog=reading.dialog)
+    project = read_compose_source(
+        file, text, reading.client, target, reading.find_hosts, dialog=reading.dialog, left_volumes=reading.left_volumes
+    )
     if project is None:
         warn_if_stale(file, reading.dialog)
     return project

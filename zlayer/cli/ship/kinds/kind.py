@@ -26,6 +26,7 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     # Returns the user's hosts, and is told whether the project is new. None: the command writes no files
     find_hosts: Callable[[bool], Sequence[str]] | None = None
     find_port: Callable[[list[int]], int] = min  # chooses the port of a new service from the exposed ones
+    left_volumes: Collection[str] | None = None  # those of `--leave-volume`; None: the command lacks that option
 
     @cached_property
     def text(self) -> str:

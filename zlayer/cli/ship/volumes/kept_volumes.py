@@ -57,7 +57,7 @@ def keep_volumes(source: Source, before: MountedVolumes, leave: Collection[str],
         service = guess.services[name]
         if tuple(volumes) != service.volumes:
             needs_backup = service.rtype == "service" and service.static is None
-            text = edits_core.set_volumes(text, name, [*map(_format_volume, volumes)], needs_backup=needs_backup)
+            text = edits_core.set_volumes(text, name, [*map(format_volume, volumes)], needs_backup=needs_backup)
     for kept in (one for one in assignment.kept if one.is_added):
         variables = dict(_list_variables(source, kept, guess.services[kept.service]))
         text = edits_core.add_variables(text, kept.service, variables)
@@ -82,7 +82,8 @@ def _with_files(source: Source, text: str, files: dict[Path, str]) -> Source:
     return changed if source.with_passwords is None else replace(changed, with_passwords=lambda: changed)
 
 
-def _format_volume(volume: Volume) -> str:
+def format_volume(volume: Volume) -> str:
+    """Return an entry of `volumes` as YAML."""
     options = {
         "read_only": volume.read_only,
         "per_replica": volume.per_replica,
@@ -132,8 +133,12 @@ def _add_links(source: Source, kept: Kept, service: Service, files: dict[Path, s
 
 
 def _refuse(source: Source, volumes: Sequence[MountedVolume]) -> ConflictError:
-    deployment = source.parse().name
     written = FILE if source.text.startswith(OWN_IMAGE_HEADER) else f"{FILE} and {WRITTEN_DOCKERFILE}"
+    return refuse_left(source.parse().name, volumes, written)
+
+
+def refuse_left(deployment: str, volumes: Sequence[MountedVolume], written: str) -> ConflictError:
+    """Return the refusal to leave volumes behind. `written`: the files that the checkout lacks."""
     names = ", ".join(volume.name for volume in volumes)
     mounts = (volume.mounts[0] for volume in volumes)
     places = ", ".join(f"{mount.service} at {mount.volume.target}" for mount in mounts)
