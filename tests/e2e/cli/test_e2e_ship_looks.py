@@ -160,6 +160,13 @@ def test_an_own_dockerfile_loses_its_database_only_on_purpose(server: AppServer,
     server.type(fresh, "ship")
     server.type(fresh, "restart", "own")
     app.check()
+    (fresh / "Dockerfile").write_text(files["Dockerfile"])
+    refusal = server.type(fresh, "ship", code=2)
+    assert re.search(r"would start without its data.* ln -s /app/zlayer-data/notes.db /app/notes.db", refusal)
+    app.check()
+    assert "would start without its data" in server.type(fresh, "ship", "--yes")
+    server.type(fresh, "rollout", "undo", "own")
+    app.check()
     server.type(fresh, "down", "own")
 
 

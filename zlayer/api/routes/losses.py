@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.api.deleted_files import DeletedFiles, FileCheck
 from zlayer.api.deps import ServerDeps
+from zlayer.api.lost_links import find_lost_links
 from zlayer.base.redact import hide_passwords
 from zlayer.control.admission.senders import Submission
 from zlayer.data import describe_upgrade, find_undo_losses
@@ -213,6 +214,14 @@ async def _find_sqlite_losses(deps: ServerDeps, transition: Transition) -> Seque
     return await deps.data.sqlite.find(transition.before.spec, transition.after, is_undo=transition.is_undo)
 
 
+async def _find_lost_links(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    if transition.before is None or transition.after.branch:
+        return ()
+    after, old = transition.after, transition.before.spec.services
+    built = (one for one in after.services.values() if one.name in old and one.name not in transition.unbuilt)
+    return [loss for new in built for loss in await find_lost_links(deps, after, old[new.name], new)]
+
+
 async def _check_logins(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
     """No confirmation gives data a login that it lacks. The data of an earlier revision has had that login."""
     if deps.data.logins is not None and not transition.is_undo:
@@ -245,6 +254,7 @@ _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]
     _check_logins,
     _find_in_specs,
     _find_sqlite_losses,
+    _find_lost_links,
     _find_deleted_files,
     _find_upgrades,
     _find_undo_risks,

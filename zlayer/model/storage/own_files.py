@@ -4,7 +4,16 @@ from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 
 from zlayer.model.deployment import AdaptiveScale, FixedScale, Service, Volume
-from zlayer.model.storage.data_files import DataPath, FilesAtRisk, Remedy, name_paths, plan_remedies
+from zlayer.model.storage.data_files import (
+    LINKED_FOLDER,
+    DataPath,
+    FilesAtRisk,
+    Remedy,
+    join_advice,
+    name_paths,
+    plan_remedies,
+    write_link_step,
+)
 from zlayer.model.storage.data_files_core import PathPatterns
 
 POSTGRES_LOCK = "postmaster.pid"  # in the data folder of a running server
@@ -51,9 +60,25 @@ def describe_unkept(deployment: str, service: Service, reported: Iterable[DataPa
     names, targets = [one.name or "" for one in service.volumes], [one.target for one in service.volumes]
     remedies = plan_remedies(paths, names, targets, per_replica=asks_for_several(service))
     fix = describe_risk(deployment, service, remedies).fix
+    if lost_link := _advise_lost_link(deployment, service, paths):
+        fix = join_advice([lost_link, f"otherwise, {fix}"])
     if database := next((one.example or one.path for one in paths if one.has_database), ""):
         return f"the SQLite database {database} is in no volume, so each new container starts without it", fix
     return f"the data in {name_paths(paths)} is in no volume, so a restart or a move deletes it", fix
+
+
+def _advise_lost_link(deployment: str, service: Service, paths: Sequence[DataPath]) -> str:
+    """Return the way back for a database beside a volume that was made for links; empty: there is none. A further
+    volume would keep only the rows since the link was lost."""
+    volumes = {one.target: one.name for one in service.volumes if one.name}
+    for path in (PurePosixPath(one.path) for one in paths if one.has_database and one.kind == "file"):
+        if name := volumes.get(target := str(path.with_name(LINKED_FOLDER))):
+            return (
+                f"if the volume {name} has an earlier {path.name}, the image has lost its link to it. To return to "
+                f"that database, which deletes the present {path}: `zlayer rollout undo {deployment}`; or append to "
+                f"the Dockerfile `{write_link_step(str(path), target)}`, and ship with --delete-files {path}"
+            )
+    return ""
 
 
 def describe_risk(deployment: str, service: Service, remedies: Sequence[Remedy]) -> FilesAtRisk:
