@@ -99,8 +99,11 @@ async def test_a_pasted_file_is_edited_as_text(node: Instance, tmp_path: Path) -
             assert node.zlayer("exec", "blog/web", "--", "sh", "-c", "echo $DB_PASSWORD").stdout.strip() == PASSWORD
 
             await press(browser, "Add a domain")
-            await fill(browser, "change", {"Domain": "news.test"})
-            await press(browser, "Show the plan")
+            await see(browser, "Add this record")
+            await browser.run(  # within one frame, as on a busy machine
+                "(() => { const field = document.querySelector('#change-domain'); field.value = 'news.test';"
+                "field.dispatchEvent(new Event('input')); field.form.requestSubmit() })()"
+            )
             await agree(browser, "Deploy blog?")
             await press(browser, "Open blog", within_s=RUN_S)
             assert fetch(node, "news.test") == fetch(node, "blog.test") != ""

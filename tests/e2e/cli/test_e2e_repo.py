@@ -158,6 +158,19 @@ def test_pushes_yield_to_a_person(node: Instance, host: SshHost) -> None:
     assert node.get("/") == (200, b"four")
 
 
+@pytest.mark.long
+def test_a_removed_app_that_is_added_again_gets_only_its_new_host(node: Instance, host: SshHost) -> None:
+    site = host.create("docs")
+    site.push({"index.html": "one"})
+    host.allow(find_deploy_key(node.zlayer("repo", "add", site.url, "--yes", check=False).stderr))
+    for name, other in (("old.test", "new.test"), ("new.test", "old.test")):
+        node.zlayer("repo", "add", site.url, "--host", name)
+        spec = node.api("GET", "/api/v1/deployments/docs/spec").body.decode()
+        assert (name in spec, other in spec) == (True, False)
+        assert read_repo(node, "docs")["state"] == "up-to-date"
+        node.zlayer("down", "docs", "--yes")
+
+
 def call_api(node: Instance, token: str, method: str, path: str, body: object = None) -> tuple[int, str]:
     argv = ["curl", "-sk", "--noproxy", "*", "-w", "%{http_code}", "-X", method, "-H", f"Authorization: Bearer {token}"]
     argv += ["--json", json.dumps(body)] if body is not None else []

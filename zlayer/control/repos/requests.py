@@ -74,11 +74,15 @@ class Repos:
 
     async def add(self, request: AddRequest, caller: Caller) -> RepoRecord:
         """Store a repository, and queue its first run. A repeated addition keeps the deploy key and the written files,
-        and may name another branch or token. Raises InvalidError, ConflictError."""
+        and may name another branch or token. With other hosts for a removed app, the files are written again. Raises
+        InvalidError, ConflictError."""
         address = check_addition(request)
 
         def decide() -> RepoRecord:
             repo = find_same(self._read_all(), request) or self._create(name_folder(request.name or address.name))
+            is_removed = read_deployed(self._cache, self._tables, repo, self._clock.now()) is None
+            if is_removed and request.hosts and request.hosts != repo.hosts:  # the written files have the former hosts
+                repo = replace(repo, files={}, is_deployed=False)
             if not repo.is_bound and request.environment:
                 repo = replace(repo, name=f"{repo.folder}-{request.environment}")
             repo = replace(

@@ -166,7 +166,7 @@ function linesToAdd(kind, { file, origins, repo, pasted }, services) {
       : h("p", null, `This app is deployed from its own files, so their next deploy would undo a change here. Merge these lines into ${target}, and ${next}.`),
     isKept && h("p", null, "Only the server has that file. To get it, type in your clone: ", command(`zlayer repo files ${repo.name}`)),
     h("pre", { id: "lines", tabindex: "0" }, isCompose ? composeLines(kind, file, values) : writeYaml({ services })),
-    isCompose && kind === "database" && needsPassword(values.engine) && h("p", null, `Give ${passwordVariable(values.name)} a long random value in .env.`),
+    isCompose && kind === "database" && needsPassword(values.engine) && h("p", null, `Give ${passwordVariable(values.name)} a long random value in .env, and keep the other values there.`),
   );
 }
 
@@ -177,7 +177,7 @@ function composeEditor(live, { repo, pasted }) {
     "Show the plan",
     () => paste(live, repo, { compose, env_file: env.trim() ? env : null }, composeForm),
     composeForm.field("compose", COMPOSE_FILE, { required: true, rows: Math.min(40, Math.max(12, pasted.split("\n").length + 4)) }),
-    composeForm.field("env", ".env", { rows: 3, placeholder: "NAME=value", hint: "Optional. If this is empty, the app keeps its values." }),
+    composeForm.field("env", ".env", { rows: 3, placeholder: "NAME=value", hint: "Optional. If this is empty, the app keeps its values. Otherwise it replaces the whole former .env: list every value." }),
   );
 }
 

@@ -9,6 +9,7 @@ const LOST = { message: "The connection was lost, so this may or may not have be
 export class Form {
   #id;
   #initial;
+  #submit;
   redraw = () => {}; // the view sets it
   isBusy = false;
 
@@ -55,9 +56,11 @@ export class Form {
 
   // `submit` returns a promise; its error is shown above the button.
   view(button, submit, ...children) {
+    this.#submit = submit;
     const onsubmit = (event) => {
       event.preventDefault();
-      this.attempt(submit);
+      // `submit` has the values of its drawing, so the last input must be drawn first
+      if (!this.isBusy) requestAnimationFrame(() => this.attempt(this.#submit));
     };
     return h(
       "form",
