@@ -62,6 +62,8 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             moments=None,
             recoveries=None,
             recovery_plans=None,
+            update_backups=None,
+            ways_back=None,
             parts=_NoParts(),
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
