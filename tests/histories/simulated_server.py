@@ -40,7 +40,15 @@ from zlayer.data import (
     NodeImages,
     build_data,
 )
-from zlayer.errors import ConflictError, DeployFailedError, InvalidError, NotFoundError, UnreachableError, ZlayerError
+from zlayer.errors import (
+    ConflictError,
+    DeployFailedError,
+    ImageError,
+    InvalidError,
+    NotFoundError,
+    UnreachableError,
+    ZlayerError,
+)
 from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
@@ -105,6 +113,13 @@ class CommandFailedError(ZlayerError):
     """A command has exited with 1. The message is its output."""
 
 
+class NoImages:
+    """The image store of a server that has no layers to read."""
+
+    async def ensure(self, name: str, *_: object, **__: object) -> None:
+        raise ImageError(f"{name} is not stored")
+
+
 class _Sealer:
     def seal(self, secret: bytes, place: str):
         return seal(KEY, secret, place)
@@ -152,7 +167,7 @@ class Server:
             wall_clock=clock,
             config=CONFIG,
             nodes=calls,
-            images=NodeImages(calls, None, None),
+            images=NodeImages(calls, NoImages(), None),
             sealer=_Sealer(),
             secrets=Secrets(tables, cache, _Sealer(), clock),
         )

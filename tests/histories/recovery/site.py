@@ -19,7 +19,7 @@ from histories.recovery.machine import Database, DumpSave, Machine
 from histories.recovery.plans import check_plan, read_contents
 from histories.simulated import SimulatedWorld
 from histories.simulated_nodes import Node, Target
-from histories.simulated_server import DATA, SERVER, Server
+from histories.simulated_server import DATA, SERVER, NoImages, Server
 from histories.terminal import Terminal
 from histories.virtual_time import VirtualClock
 from zlayer.api.routes import data as routes
@@ -112,7 +112,7 @@ class Control(Server):
             wall_clock=clock,
             config=msgspec.structs.replace(own.config, is_rehearsal=is_rehearsing(own.paths)),
             nodes=calls,
-            images=NodeImages(calls, None, None),
+            images=NodeImages(calls, NoImages(), None),
             sealer=ring,
             secrets=Secrets(tables, cache, ring, clock),
             later_backups_mark=own.paths.later_backups if own.paths.later_backups.exists() else None,
