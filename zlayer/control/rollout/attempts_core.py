@@ -36,7 +36,7 @@ def list_started(revision: int, spec: Deployment, views: Iterable[AllocationView
 
 
 def list_changed(before: Deployment, after: Deployment) -> list[Service]:
-    """Return the services of `after` that are new, or have another image."""
+    """Return the services of `after` that `before` lacks, or whose image differs from their image in `before`."""
     return [
         service
         for name, service in after.services.items()

@@ -25,7 +25,7 @@ _FIELD = "`update: {backup: true}`"
 
 
 class Stored(msgspec.Struct, frozen=True, kw_only=True):
-    """What the targets have of one service."""
+    """The backups, the continuous backup and the past restores of one service."""
 
     backups: Sequence[DataBackup] = ()  # the newest first
     changes: ContinuousRecord = ContinuousRecord()

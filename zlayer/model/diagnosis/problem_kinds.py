@@ -28,7 +28,7 @@ class ProblemRow(msgspec.Struct, frozen=True):
     solved_by_occurrence: Mapping[str, str] = {}  # in place of `solved`
 
     # Causes and effects
-    may_be_effect: bool = False  # an outage of something else can cause it
+    may_be_effect: bool = False  # the outage of a needed service or of a disk can cause the problem
     storage_rank: int = 0  # above 0: it keeps a running service from storing its data. The widest one has 1
 
     # `zlayer status` and `zlayer why`
