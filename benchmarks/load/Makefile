@@ -28,7 +28,14 @@ $(OUT)/pull_floor: pull_floor.c net.h Makefile $(SHA256)
 	$(CC) $(CFLAGS_ALL) -I../../csrc -I../../csrc/include -pthread -o $@ $< $(SHA256) -lisal -lcrypto
 pull_floor: $(OUT)/pull_floor
 
-clean:
-	rm -f $(PROGRAMS) $(OUT)/pull_floor
+# Not a part of `all`: it needs the libraries that packaging/http3.sh unpacks.
+HTTP3 := ../../build/http3
+$(OUT)/h3_clients: h3_clients.c h3_client.c h3_client.h net.h Makefile
+	@mkdir -p $(OUT)
+	$(CC) $(CFLAGS_ALL) -isystem $(HTTP3)/include -L$(HTTP3)/lib -o $@ $(filter %.c,$^) -lngtcp2_crypto_gnutls -lngtcp2 -lnghttp3 -lgnutls
+h3_clients: $(OUT)/h3_clients
 
-.PHONY: all pull_floor clean
+clean:
+	rm -f $(PROGRAMS) $(OUT)/pull_floor $(OUT)/h3_clients
+
+.PHONY: all pull_floor h3_clients clean

@@ -44,7 +44,7 @@ class ProxyBench:
         Tunnel(),
         HalfLoad(),
         ClosedLoop("tls13-128", "tls", body_bytes=128, connections=64),
-        Handshakes(),
+        Handshakes("tls13-handshake", "tls"),
         ClosedLoop("h2-tls-128", "h2", body_bytes=128, connections=8, run=run_h2load),
         ClosedLoop("rules-none", "small", body_bytes=128, connections=64),
         ClosedLoop("rules-headers", "headers", body_bytes=128, connections=64),

@@ -17,7 +17,7 @@ from typing import Literal
 
 import msgspec
 
-from benchmarks.children import PROXY_CPU, child, free_port, listens, output_of, tool, wait_until
+from benchmarks.children import PROXY_CPU, child, free_port, listens, load_tool, output_of, tool, wait_until
 from benchmarks.plan import ROOT, MeasureError, Plan
 from benchmarks.proxy import certificate
 from zlayer.errors import ZlayerError
@@ -120,6 +120,11 @@ def starts(plan: Plan, kind: Kind, *, with_debian13: bool = False) -> tuple[tupl
     if with_debian13:
         own.append(("zlayer-openssl-3.5", partial(newer, name="zlayer-openssl-3.5")))
     return *own, *((peer.name, peer.start) for peer in peers)
+
+
+def choose_clients(kind: Kind) -> str:
+    """Return the load generator that opens encrypted connections for this kind of traffic."""
+    return load_tool("h3_clients" if kind in HTTP3 else "tls_clients")
 
 
 def _scheme(kind: Kind) -> Literal["http", "https"]:
