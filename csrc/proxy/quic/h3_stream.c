@@ -16,10 +16,11 @@ struct zl_h3_part {
     uint8_t bytes[];
 };
 
-#define PART_BYTES (((size_t)64 << 10) - sizeof(struct zl_h3_part))
-#define FRAME_BYTES                                                                                                    \
-    ((size_t)16 << 10) /* of a DATA frame; with fewer waiting, the stream takes more of the response                   \
-                        */
+/* A connection holds more blocks than a thread keeps, and malloc would map each larger one from the kernel. */
+#define PART_BYTES (((size_t)20 << 10) - sizeof(struct zl_h3_part))
+
+#define READ_BYTES          ((size_t)64 << 10)  /* of a response at once */
+#define FRAME_BYTES         ((size_t)20 << 10)  /* of a DATA frame; with fewer waiting, the stream reads more */
 #define READY_BYTES         ((size_t)256 << 10) /* with more waiting in all streams, each reads only a frame */
 #define SHORT_UNACKED_BYTES ((size_t)128 << 10) /* in place of ZL_QUIC_UNACKED_BYTES while memory is short */
 #define RESET_WAIT_NS       (30 * ZL_NS_PER_S)  /* for the client to confirm a reset */
@@ -211,5 +212,5 @@ size_t zl_h3_stream_room(const struct zl_h3_stream *s) {
     if (!s->is_response_ended && s->out.unacked_bytes > 0 &&
         q->unacked_bytes > (is_short ? SHORT_UNACKED_BYTES : ZL_QUIC_UNACKED_BYTES))
         return 0;
-    return is_short || q->waiting_bytes > READY_BYTES ? FRAME_BYTES : PART_BYTES;
+    return is_short || q->waiting_bytes > READY_BYTES ? FRAME_BYTES : READ_BYTES;
 }
