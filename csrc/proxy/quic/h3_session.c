@@ -226,6 +226,7 @@ static int on_stream_data(ngtcp2_conn *conn, uint32_t flags, int64_t id, uint64_
 
 static int on_stream_acked(ngtcp2_conn *conn, int64_t id, uint64_t offset, uint64_t bytes, void *user, void *stream) {
     (void)conn, (void)offset, (void)stream;
+    connection_of(user)->black_hole.acked_bytes += bytes;
     zl_quic_check_h3(user, nghttp3_conn_add_ack_offset(connection_of(user)->h3, id, bytes));
     return quic_result_of(user);
 }
@@ -340,6 +341,7 @@ size_t zl_h3_write_packet(struct zl_quic *q, ngtcp2_path *path, uint8_t *out, si
                                                        (size_t)count, now_ns);
         if (taken >= 0) {
             q->thread->tls.content_out += (uint64_t)taken;
+            q->black_hole.sent_bytes += (uint64_t)taken;
             zl_quic_check_h3(q, nghttp3_conn_add_write_offset(q->h3, id, (size_t)taken));
         }
         if (bytes >= 0)

@@ -74,6 +74,7 @@ void zl_h3_stream_release(struct zl_h3_stream *s) {
     if (--q->stream_count == 0) {
         q->idle_since_ns = t->loop.now_ns;
         q->stream_deadline_ns = ZL_TIMER_NEVER;
+        zl_black_hole_settle(&q->black_hole);
     }
     zl_quic_schedule(q);
     zl_loop_retire(&t->loop, &s->retired, free_h3_stream);

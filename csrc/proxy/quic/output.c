@@ -4,11 +4,13 @@
 
 #include <string.h>
 
+#include "base/clock.h"
 #include "proxy/quic/h3_session.h"
 
 #define SEGMENTS_BYTES 64000u /* below the largest UDP datagram */
 #define SEGMENTS_MAX   64u    /* UDP_MAX_SEGMENTS of older kernels */
 #define BURST_BYTES    ((size_t)64 << 10)
+#define PAUSE_NS       (100 * ZL_NS_PER_MS) /* a busy client may delay its acknowledgements for so long */
 
 void zl_quic_route_init(struct zl_quic_route *route, const struct zl_address *local, const struct zl_address *remote) {
     route->local = *local;
@@ -52,12 +54,19 @@ static bool can_append(const struct zl_datagram *item, size_t bytes) {
            item->count / item->segment < SEGMENTS_MAX;
 }
 
+/* Two probe timeouts leave time to repeat a packet that was lost by chance. */
+static size_t choose_packet_room(struct zl_quic *q, uint64_t now_ns) {
+    if (zl_black_hole_check(&q->black_hole, now_ns, 2 * ngtcp2_conn_get_pto(q->conn) + PAUSE_NS))
+        return NGTCP2_MAX_UDP_PAYLOAD_SIZE;
+    return ngtcp2_conn_get_max_tx_udp_payload_size(q->conn);
+}
+
 void zl_quic_send_burst(struct zl_quic *q, uint64_t now_ns) {
     struct zl_datagrams *out = &q->thread->quic->out;
     ngtcp2_path_storage path, next;
     ngtcp2_path_storage_zero(&path);
     ngtcp2_path_storage_zero(&next);
-    size_t room = ngtcp2_conn_get_max_tx_udp_payload_size(q->conn), quantum = ngtcp2_conn_get_send_quantum(q->conn);
+    size_t room = choose_packet_room(q, now_ns), quantum = ngtcp2_conn_get_send_quantum(q->conn);
     if (quantum > BURST_BYTES)
         quantum = BURST_BYTES;
     int count = 0;
@@ -76,6 +85,8 @@ void zl_quic_send_burst(struct zl_quic *q, uint64_t now_ns) {
         else
             out->items[count++] =
                 (struct zl_datagram){.bytes = out->arena + at, .count = (uint32_t)bytes, .segment = (uint16_t)bytes};
+        if (bytes > NGTCP2_MAX_UDP_PAYLOAD_SIZE)
+            zl_black_hole_note_large_packet(&q->black_hole, now_ns);
         at += bytes;
     }
     if (count > 0)

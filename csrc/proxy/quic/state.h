@@ -12,6 +12,7 @@
 #include "proxy/client/client.h"
 #include "proxy/client/h2_budget.h"
 #include "proxy/formats/sockets.h"
+#include "proxy/quic/black_hole.h"
 #include "proxy/quic/deadlines.h"
 #include "proxy/quic/keys.h"
 
@@ -86,6 +87,7 @@ struct zl_quic {
     struct zl_quic_id *ids;
     struct zl_deadline deadline;
     struct zl_h2_budget budget;
+    struct zl_black_hole black_hole;
     struct zl_tls_keys flight_keys; /* encrypt the client's last flight for libssl */
     uint64_t bytes;                 /* memory of this connection */
     uint64_t unacked_bytes;         /* of all responses, including those that were not sent yet */

@@ -80,6 +80,7 @@ class Delivery:
         self._reads_congestion = True  # the same for `ProxyLimits.congestion_control`
         self._serves_http3 = True
         self.quic_ports: frozenset[tuple[str, int]] = frozenset()  # address and port of each bound QUIC listener
+        self.draining_quic_ports: frozenset[tuple[str, int]] = frozenset()  # those that no longer offer HTTP/3
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
@@ -140,6 +141,9 @@ class Delivery:
         left_out: tuple[LeftOut, ...] = ()
         served = fitting
         self._sent = None  # unknown until the answer comes: a lost answer does not undo the snapshot
+        offering = {(listener.address, listener.port) for listener in fitting.listeners if listener.offers_http3}
+        former = self.quic_ports | self.draining_quic_ports if self._serves_http3 else frozenset()
+        self.draining_quic_ports = former - offering
         try:
             reply = await self._send_with_hints(fitting, counters)
         except RoutingRefusedError as exc:
@@ -164,10 +168,11 @@ class Delivery:
             if index < len(listeners)
         )
         known = self.applied.left_out if self.applied is not None else ()
-        quic = quic_listeners(served, self._names if self._takes_names else Names()) if self._serves_http3 else []
+        names = self._names if self._takes_names else Names()
+        quic = quic_listeners(served, names, self.draining_quic_ports) if self._serves_http3 else []
         errors = dict(reply.failed)
         quic_errors = {(one.address, one.port): errors.get(at, 0) for at, one in enumerate(quic, len(listeners))}
-        self.quic_ports = frozenset(place for place, error in quic_errors.items() if not error)
+        self.quic_ports = frozenset(place for place, error in quic_errors.items() if not error and place in offering)
         self.applied = RoutingApplied(
             revision=routing.revision,
             failed=failed,
@@ -327,5 +332,6 @@ class Delivery:
         endpoint_slots = assign_slots(
             endpoints, counters.endpoint_keys(), counters.endpoint_slots, lambda slot: False, table="endpoints"
         )
-        block = encode(routing, backend_slots, endpoint_slots, limits, self._certificates, names, local_range)
+        certificates, draining = self._certificates, self.draining_quic_ports
+        block = encode(routing, backend_slots, endpoint_slots, limits, certificates, names, local_range, draining)
         return _Encoded(block, backends, backend_slots, endpoints, endpoint_slots)

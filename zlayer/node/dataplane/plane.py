@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 RETRY_BIND_S = 5.0
+QUIC_DRAIN_S = 300.0  # the longest time for which open connections keep a port that no longer offers HTTP/3
 WORKER_POLL_S = 0.05
 
 
@@ -71,6 +72,7 @@ class DataPlane:
         self._upgraded = asyncio.Event()  # our own upgrade replaced the processes: no process crashed
         self._reply: Reply | None = None
         self.was_down = False  # no data plane ran before `start`
+        self._quic_drained_s = 0.0  # since a port stopped offering HTTP/3
         self._descriptor = -1
         self._counters: Counters | None = None
         self._traffic = TrafficReader()
@@ -181,11 +183,20 @@ class DataPlane:
         self._reply = reply
 
     async def retry_bind(self) -> None:
-        """Run one turn: try again to bind the listeners that could not be bound."""
+        """Run one turn: try again to bind the listeners that could not be bound, and close drained ports of HTTP/3."""
+        draining = self._delivery.draining_quic_ports
         await self._clock.sleep(round_to_second(RETRY_BIND_S))
-        if self._delivery.is_partial:
+        is_unchanged = bool(draining) and draining == self._delivery.draining_quic_ports
+        self._quic_drained_s = self._quic_drained_s + RETRY_BIND_S if is_unchanged else 0.0
+        is_drained = is_unchanged and (self._quic_drained_s >= QUIC_DRAIN_S or not self._has_http3_clients())
+        if is_drained or self._delivery.is_partial:
             async with self._lock:
+                if is_drained:
+                    self._delivery.draining_quic_ports -= draining
                 await self._deliver_again()
+
+    def _has_http3_clients(self) -> bool:
+        return self._counters is not None and self._counters.thread_totals()["h3_open"] > 0
 
     async def shutdown(self, grace_s: float) -> None:
         """Stop the data plane, for an uninstall. Open requests get `grace_s` to finish. Return when both processes have

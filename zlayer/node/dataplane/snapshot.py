@@ -4,7 +4,7 @@ import functools
 import hashlib
 import ipaddress
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from zlayer.config import ProxyLimits
 from zlayer.model.deployment import HashOn, Monitors, Rate, Timeouts
@@ -68,10 +68,22 @@ def endpoints_by_key(routing: Routing) -> dict[int, tuple[str, str, str]]:
     }
 
 
-def quic_listeners(routing: Routing, names: Names = Names()) -> list[Listener]:
-    """Return the listeners that get a second one for HTTP/3, as far as the snapshot has room for them."""
+def quic_listeners(routing: Routing, names: Names, draining: Collection[tuple[str, int]]) -> list[Listener]:
+    """Return the listeners that get a second one for HTTP/3, as far as the snapshot has room for them.
+
+    `draining`: addresses and ports that no longer offer HTTP/3, but still serve its open requests.
+    """
     room = layout.SNAPSHOT_MAX_LISTENERS - len(routing.listeners) - 2 * len(names.listen)
-    return [listener for listener in routing.listeners if listener.offers_http3][: max(0, room)]
+    listeners = [listener for listener in routing.listeners if listener.offers_http3]
+    if draining:
+        taken = {listener.port for listener in routing.listeners if listener.kind == "udp" and not listener.internal}
+        listeners += (
+            listener
+            for listener in routing.listeners
+            if (listener.address, listener.port) in draining and listener.tls and listener.port not in taken
+            if not listener.offers_http3 and not listener.proxy_in
+        )
+    return listeners[: max(0, room)]
 
 
 def encode(
@@ -82,6 +94,7 @@ def encode(
     certificates: NodeCertificates = NodeCertificates(),
     names: Names = Names(),
     local_range: str = "",
+    draining: Collection[tuple[str, int]] = (),
 ) -> bytes:
     """Return the snapshot. Both slot maps must hold every key of `backends_by_key` and `endpoints_by_key`.
 
@@ -89,7 +102,7 @@ def encode(
     `quic_listeners`, then those of the DNS service.
     """
     writer = _Writer(routing, backend_slots, endpoint_slots, limits, certificates, local_range)
-    for listener in quic_listeners(routing, names):
+    for listener in quic_listeners(routing, names, draining):
         writer.add_listener(listener, is_quic=True)
     if names.listen:
         writer.add_names(names)

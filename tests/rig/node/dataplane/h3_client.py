@@ -90,6 +90,8 @@ class H3Client:
         self.close_code: int | None = None
         self.last_datagram = b""
         self.loses: Callable[[], bool] = lambda: False  # asked for each datagram in both directions
+        self.mtu_bytes = 65536  # larger datagrams of the server are lost
+        self.largest_bytes = 0  # of those that have arrived
         self._authority = f"{host}:{port}"
         self._server = (address, port)
         self.socket = self._open_socket("")
@@ -170,7 +172,8 @@ class H3Client:
         with contextlib.suppress(BlockingIOError, ConnectionRefusedError):
             for _ in range(64):
                 self.last_datagram = self.socket.recv(65536)
-                if not self.loses():
+                if len(self.last_datagram) <= self.mtu_bytes and not self.loses():
+                    self.largest_bytes = max(self.largest_bytes, len(self.last_datagram))
                     self.quic.receive_datagram(self.last_datagram, self._server, now=time.monotonic())
         if (timer_at := self.quic.get_timer()) is not None and timer_at <= time.monotonic():
             self.quic.handle_timer(now=time.monotonic())

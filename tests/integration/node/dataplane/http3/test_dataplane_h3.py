@@ -71,6 +71,25 @@ async def test_large_bodies_arrive_whole_in_both_directions(plane: Plane, has_le
             assert (await client.ask("/", *fields, method="POST", body=LARGE)).body == LARGE
 
 
+@pytest.mark.parametrize("seed", range(4))
+async def test_responses_arrive_after_the_mtu_of_the_path_has_shrunk(plane: Plane, seed: int) -> None:
+    chance = random.Random(seed)
+    async with http_backend(echo) as up:
+        serve_h3(plane, with_http3(route(backend(up.port))))
+        async with h3_client(plane.port) as client:
+            while client.largest_bytes <= 1400:
+                await client.ask("/", method="POST", body=LARGE[:20_000])
+            bodies = [LARGE[: chance.choice((2000, 20_000, 200_000))] for _ in range(1 + seed)]
+            streams = [client.start(method="POST", ends=False) for _ in bodies]
+            for stream, body in zip(streams, bodies, strict=True):
+                client.h3.send_data(stream, body, end_stream=True)
+            if seed % 2:
+                await client.until(lambda: client.responses[streams[0]].body)
+            client.mtu_bytes = chance.randint(1200, 1400)
+            assert (await client.ask("/short")).body == b"/short"
+            assert [(await client.finish(stream)).body for stream in streams] == bodies
+
+
 async def test_more_requests_than_the_limit_of_streams_get_their_own_responses(plane: Plane) -> None:
     async with http_backend(echo) as up:
         serve_h3(plane, with_http3(route(backend(up.port))))

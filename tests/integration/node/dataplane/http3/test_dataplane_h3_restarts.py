@@ -13,9 +13,14 @@ from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
 from zlayer.model.edge.routing import Listener
 from zlayer.node.dataplane import control
-from zlayer.node.dataplane.plane import DataPlane
+from zlayer.node.dataplane.plane import QUIC_DRAIN_S, RETRY_BIND_S, DataPlane
 
 pytestmark = pytest.mark.root
+
+
+class HastyClock(SteadyClock):
+    async def sleep(self, seconds: float) -> None:
+        await super().sleep(seconds / 1000)
 
 
 async def test_connections_stay_with_their_workers_through_upgrades() -> None:
@@ -90,6 +95,55 @@ async def test_turning_http3_off_closes_its_connections_and_its_port(plane: Plan
     await until(lambda: plane.hello().draining == 0)
     with socket.socket(type=socket.SOCK_DGRAM) as other:
         other.bind(("127.0.0.1", plane.port))
+
+
+async def test_an_open_request_is_answered_after_http3_was_removed(plane: Plane) -> None:
+    may_answer = asyncio.Event()
+
+    async def answer(_request: Message, writer: asyncio.StreamWriter) -> None:
+        await may_answer.wait()
+        writer.write(ok())
+
+    serve_h3(plane, route(hosts=(HOST,)))
+    ours = DataPlane(plane.folder, ProxyLimits(threads=1), HastyClock(), lambda *_: None)
+    await ours.start()
+    async with http_backend(answer) as up:
+        served = route(backend(up.port), hosts=(HOST,))
+        await ours.apply(listening(tls_listener(plane.port, with_http3(served), certificate=HOST)), plane.certificates)
+        async with h3_client(plane.port) as client:
+            order = client.start(method="POST")
+            await client.until(lambda: up.requests)
+            await ours.apply(listening(tls_listener(plane.port, served, certificate=HOST)), plane.certificates)
+            await ours.retry_bind()
+            may_answer.set()
+            assert (await client.finish(order)).body == b"ok"
+            assert (await asyncio.to_thread(tls_ask, plane.port, client_context(None))).header("alt-svc") is None
+            assert (await client.ask()).status == 421
+            assert ("udp", plane.port) not in ours.public_ports
+            for _ in range(int(QUIC_DRAIN_S / RETRY_BIND_S)):
+                await ours.retry_bind()
+            await client.until(lambda: client.is_closed)
+    with socket.socket(type=socket.SOCK_DGRAM) as other:
+        other.bind(("127.0.0.1", plane.port))
+    ours.close()
+
+
+@pytest.mark.parametrize("has_udp_endpoint", [False, True])
+async def test_the_port_of_http3_is_free_once_nobody_uses_it(plane: Plane, has_udp_endpoint: bool) -> None:
+    serve_h3(plane, route(hosts=(HOST,)))
+    ours = DataPlane(plane.folder, ProxyLimits(threads=1), HastyClock(), lambda *_: None)
+    await ours.start()
+    await ours.apply(listening(tls_listener(plane.port, with_http3(route()), certificate=HOST)), plane.certificates)
+    tcp = tls_listener(plane.port, route(hosts=(HOST,)), certificate=HOST)
+    udp = Listener(address="0.0.0.0", port=plane.port, internal=False, kind="udp", routes=(route(service="game"),))
+    await ours.apply(listening(tcp, udp) if has_udp_endpoint else listening(tcp), plane.certificates)
+    await ours.retry_bind()
+    if has_udp_endpoint:
+        assert (await ours.apply(listening(tcp, udp), plane.certificates)).failed == ()
+    else:
+        with socket.socket(type=socket.SOCK_DGRAM) as other:
+            other.bind(("127.0.0.1", plane.port))
+    ours.close()
 
 
 async def test_http3_follows_a_udp_endpoint_on_its_port(plane: Plane) -> None:
