@@ -441,6 +441,13 @@ class VolumeRefusedError(ContainerStartError):
     temporary = False
 
 
+class UninitializedError(ContainerStartError):
+    """The first initialization of a PostgreSQL did not finish, and its image would not repeat it."""
+
+    code = "uninitialized"
+    temporary = False
+
+
 class DiskMissingError(ContainerStartError):
     """The disk with a service's data is not mounted, or does not answer. The service waits for it."""
 

@@ -1,16 +1,22 @@
 """Logins and loads with Debian's PostgreSQL and MariaDB, in images that differ from the official ones."""
 
 import json
+import os
+import re
+import shlex
+import signal
 from pathlib import Path
 
 import pytest
 from e2e.data.test_e2e_db import Database, load_under_writes
 from rig.convert.fake_images import write_fake_images
+from rig.data.postgres import VERSION
 from rig.earlier_release import ROOT, earlier_release
 from rig.instance import Instance
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
+IMAGES = ("own-postgres", "scripted-postgres", "mariadb")
 # Like postgis/postgis, the first start leaves a template with a table
 WITH_TEMPLATE = """[ -s "$PGDATA/PG_VERSION" ] || {
   echo 'create database template_postgis is_template true' | /entry.sh postgres --single
@@ -22,7 +28,7 @@ exec /entry.sh"""
 
 @pytest.fixture(scope="module")
 def images(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    write_fake_images(folder := tmp_path_factory.mktemp("databases") / "images", ["own-postgres", "mariadb"])
+    write_fake_images(folder := tmp_path_factory.mktemp("databases") / "images", IMAGES)
     return folder
 
 
@@ -53,6 +59,71 @@ def log_in(node: Instance, service: str) -> str:
     script = 'PGPASSWORD=$POSTGRES_PASSWORD psql -w -U postgres -h "$0" -c "" && echo "$POSTGRES_PASSWORD"'
     node.zlayer("rollout", "status", "shop", timeout_s=300)
     return node.zlayer("exec", f"shop/{service}", "--", "sh", "-c", script, service).stdout
+
+
+def scripted(images: Path, sql: str, *args: str) -> dict[str, object]:
+    """Return a database whose first start runs these statements, as a script in /docker-entrypoint-initdb.d would."""
+    service = {"postgres": VERSION, "image": {"name": f"oci:{images}:scripted-postgres"}, "env": {"INIT_SQL": sql}}
+    return service | {"update": {"min_healthy_time": "0s"}} | ({"command": {"args": args}} if args else {})
+
+
+def fail_initialization(node: Instance, **services: object) -> str:
+    """Deploy, and return the advice, which `status` and `why` must give as well."""
+    file = node.base / "shop.yaml"
+    file.write_text(json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": services}))
+    failed = node.zlayer("deploy", str(file), check=False, timeout_s=120)
+    assert failed.returncode == 1
+    advice = failed.stderr.rpartition("try: ")[2].partition("; for more")[0]
+    for text in (failed.stderr, node.zlayer("status", check=False).stdout, node.zlayer("why", "shop").stdout):
+        assert "the first initialization of PostgreSQL did not finish" in text
+        assert advice in text
+    return advice
+
+
+def follow(node: Instance, advice: str) -> None:
+    for command in re.findall(r"`zlayer ([^`]+)`", advice):
+        node.zlayer(*shlex.split(command), *["--yes"] * command.startswith("volume rm"))
+
+
+def test_a_failed_initialization_is_not_ready_until_the_advice_is_followed(node: Instance, images: Path) -> None:
+    advice = fail_initialization(node, db=scripted(images, "create table a (); select oops"))
+    follow(node, advice.partition("To use the data as it is")[0])
+    deploy(node, db=scripted(images, "create table a as select 7"))
+    assert Database(node, "shop").ask("table a", "-At") == "7"
+
+
+@pytest.mark.long
+def test_half_initialized_data_can_be_kept(node: Instance, images: Path) -> None:
+    db = scripted(images, "create table a as select 7; select oops")
+    follow(node, fail_initialization(node, db=db).partition("To use the data as it is")[2])
+    deploy(node, db=db)
+    assert Database(node, "shop").ask("table a", "-At") == "7"
+
+
+@pytest.mark.long
+def test_a_corrected_option_does_not_start_a_server_without_its_database(node: Instance, images: Path) -> None:
+    fail_initialization(node, db=scripted(images, "", "-c", "shared_preload_libraries=absent"))
+    follow(node, fail_initialization(node, db=scripted(images, "")))
+    deploy(node, db=scripted(images, ""))
+    assert Database(node, "shop").ask("select 7", "-At") == "7"
+
+
+@pytest.mark.long
+def test_the_advice_works_after_the_roll_back_of_a_new_database(node: Instance, images: Path) -> None:
+    deploy(node, db=scripted(images, ""))
+    follow(node, fail_initialization(node, db=scripted(images, ""), new=scripted(images, "select oops")))
+    deploy(node, db=scripted(images, ""), new=scripted(images, ""))
+
+
+@pytest.mark.long
+def test_a_killed_server_whose_database_was_dropped_starts_again(node: Instance, images: Path) -> None:
+    deploy(node, db=scripted(images, ""))
+    db = Database(node, "shop")
+    db.ask(f'drop database "{db.ask("select current_database()", "-At")}"', "-d", "postgres")
+    os.kill(pid := node.replicas("shop/db")[0]["pid"], signal.SIGKILL)
+    node.wait(lambda: node.replicas("shop/db")[0]["pid"] not in (0, pid), "the next attempt", 60)
+    node.zlayer("restart", db.name, timeout_s=120)
+    assert db.ask("select 7", "-At", "-d", "postgres") == "7"
 
 
 def test_an_image_with_its_own_pgdata_gets_the_password_of_another_secret(node: Instance, images: Path) -> None:

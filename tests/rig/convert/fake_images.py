@@ -136,6 +136,30 @@ fi
 exec "$@" -D "$PGDATA" -k /var/run/postgresql -c listen_addresses='*' -c fsync=off
 """
 
+# The steps of docker-library/postgres, with its temporary server. $INIT_SQL stands for /docker-entrypoint-initdb.d
+SCRIPTED_POSTGRES = """\
+#!/bin/sh
+set -e
+case "$1" in -*) set -- postgres "$@";; esac
+[ "$1" = postgres ] || exec "$@"
+if [ "$(id -u)" = 0 ]; then
+  mkdir -p "$PGDATA" /var/run/postgresql; chown -R postgres "$PGDATA" /var/run/postgresql; chmod 700 "$PGDATA"
+  exec /usr/bin/setpriv --reuid=postgres --regid=postgres --clear-groups "$0" "$@"
+fi
+docker_temp_server_start() { shift; pg_ctl -w -o "$* -c listen_addresses= -p 5432" start; }
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+  echo "$POSTGRES_PASSWORD" >/tmp/password
+  initdb -U "$POSTGRES_USER" --pwfile=/tmp/password --no-sync --no-locale -E UTF8 >/dev/null
+  echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"
+  printf "listen_addresses = '*'\\nfsync = off\\n" >>"$PGDATA/postgresql.conf"
+  docker_temp_server_start "$@"
+  psql -U "$POSTGRES_USER" -d postgres -c "create database $POSTGRES_DB"
+  echo "$INIT_SQL" | psql -v ON_ERROR_STOP=1 -U "$POSTGRES_USER" -d "$POSTGRES_DB"
+  pg_ctl -w -m fast stop
+fi
+exec "$@"
+"""
+
 MARIADB = """\
 #!/bin/sh
 set -e
@@ -196,6 +220,8 @@ def _image(name: str, tag: str) -> Any:
         return _real(tag, "postgres", {"PGDATA": "/var/lib/postgresql/data"})
     if stem == "own-postgres":
         return _real(tag, "postgres", {"PGDATA": "/srv/pg"})
+    if stem == "scripted-postgres":
+        return _real(tag, stem, {"PGDATA": "/var/lib/postgresql/data"}, Cmd=["postgres"], StopSignal="SIGINT")
     if stem in ("mysql", "mariadb", "mysql-server"):
         return _real(tag, "mariadb", {})
     if stem in ("redis", "valkey"):
@@ -270,10 +296,19 @@ def _scripts() -> Any:
 
 @_once
 def _postgres() -> Any:
+    return _postgres_with(POSTGRES)
+
+
+@_once
+def _scripted_postgres() -> Any:
+    return _postgres_with(SCRIPTED_POSTGRES, "pg_ctl")
+
+
+def _postgres_with(entry: str, *tools: str) -> Any:
     modules = [MODULES / name for name in NEEDED_MODULES]
-    programs = [BINARIES / name for name in ("postgres", "initdb", "psql", "pg_isready", *DUMP_PROGRAMS)]
+    programs = [BINARIES / name for name in ("postgres", "initdb", "psql", "pg_isready", *DUMP_PROGRAMS, *tools)]
     data = [build.Entry(str(one)[1:], one.read_bytes()) for one in SHARE.rglob("*") if one.is_file()]
-    return _program(POSTGRES, "postgres:x:999:999::/:/bin/sh", [*programs, *modules], data)
+    return _program(entry, "postgres:x:999:999::/:/bin/sh", [*programs, *modules], data)
 
 
 @_once
@@ -307,7 +342,13 @@ def _nginx() -> Any:
     return _program(start, "www-data:x:33:33::/:/bin/sh", [Path("/usr/sbin/nginx")], data)
 
 
-_LAYERS = {"postgres": _postgres, "mariadb": _mariadb, "redis": _redis, "nginx": _nginx}
+_LAYERS = {
+    "postgres": _postgres,
+    "scripted-postgres": _scripted_postgres,
+    "mariadb": _mariadb,
+    "redis": _redis,
+    "nginx": _nginx,
+}
 
 
 def _program(entry: str, user: str, programs: list[Path], data: list[Any]) -> Any:

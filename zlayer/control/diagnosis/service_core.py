@@ -16,15 +16,17 @@ from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
 from zlayer.control.diagnosis.replica_core import list_replica_conditions
 from zlayer.control.replicas.readiness_core import is_ready
 from zlayer.model.allocation import AllocationView
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.deployment import Service
 from zlayer.model.diagnosis.advice_core import advise, kind_of, make_condition, rank
-from zlayer.model.diagnosis.conditions import Condition
+from zlayer.model.diagnosis.conditions import Condition, Reason
 from zlayer.model.diagnosis.former_messages_core import read_message
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
 from zlayer.model.security.variables import VariableOwner
 from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.storage.roles import role_of
+from zlayer.model.storage.written_data import find_database_mount, find_host_data
 from zlayer.model.workload import fingerprint
 
 REPLICA_STEPS = ("replica", "node", "start", "process", "health", "routing")
@@ -149,10 +151,37 @@ def advise_on_roll_back(observed: ObservedDeployment) -> str:
     reason = read_roll_back(observed.record)[1]
     if not reason.kind and (run := find_undoing_run(observed)) is not None:
         return advise("run-undid-deploy", replace(observed.place(run.service), number=run.run))
+    if reason.kind == "uninitialized" and (fix := _advise_on_left_database(observed, reason)):
+        return fix
     kind = reason.kind if kind_of(reason.kind).outlasts_replica else "rolled-back"
     if kind == "rolled-back" and not reason.fix and (names := _list_undone_variables(observed)):
         return f"give working values: zlayer env set {VariableOwner.of(observed.record.spec).words} {' '.join(names)}"
     return reason.fix or advise(kind, place_of(reason, observed.place(reason.service)))
+
+
+def describe_roll_back(observed: ObservedDeployment) -> str:
+    """Return why the revision before was rolled back, without advice that the roll-back has made wrong."""
+    why, reason = read_roll_back(observed.record)
+    is_outdated = reason.kind == "uninitialized" and _advise_on_left_database(observed, reason)
+    return why if is_outdated else observed.record.rolled_back_because
+
+
+def _advise_on_left_database(observed: ObservedDeployment, reason: Reason) -> str:
+    """Return the advice for a failed initialization whose data no service mounts after the roll-back; empty: one does.
+    The node's advice names a service that does not exist any more, or that serves other data."""
+    failed, present = observed.failed.get(reason.service), observed.record.spec.services.get(reason.service)
+    if failed is None:
+        return ""
+    mount, place = find_database_mount(failed), observed.place(reason.service)
+    if present is not None and find_database_mount(present) == mount:
+        return ""
+    if mount is None:
+        return advise("rolled-back", place)
+    replica = f"/{reason.replica}" if mount.per_replica else ""
+    removal = f"`zlayer volume rm {place.deployment}/{mount.name}{replica}`"
+    if mount.name is None:
+        removal = f"empty {find_host_data(mount, find_place(failed).folder, reason.replica)} on its node"
+    return f"correct the cause. To start with an empty database: {removal}, then: {place.deploy}"
 
 
 def _list_undone_variables(observed: ObservedDeployment) -> list[str]:

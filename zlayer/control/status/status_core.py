@@ -9,7 +9,7 @@ from zlayer.control.diagnosis.causes_core import find_first_fix
 from zlayer.control.diagnosis.listeners_core import find_unbound
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.progress_core import Replicas
-from zlayer.control.diagnosis.service_core import advise_on_roll_back, list_conditions
+from zlayer.control.diagnosis.service_core import advise_on_roll_back, describe_roll_back, list_conditions
 from zlayer.control.jobs import job_status_core
 from zlayer.control.replicas.dependencies_core import longest_start_s
 from zlayer.control.replicas.readiness_core import is_ready, why_not_ready, why_unknown
@@ -85,8 +85,9 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
     record = observed.record
     state = find_worst_state(record, services)
     message = next((service.message for service in services if service.status == state and service.message), "")
+    because = describe_roll_back(observed)
     if state == "rolled-back":  # the failed service may not exist any more
-        message = message or record.rolled_back_because
+        message = message or because
     details = DeploymentDetails(
         name=record.spec.name,
         base=record.spec.base,
@@ -107,7 +108,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         restores=record.restores,
         continues=record.continues,
         backs_up_updates=any(service.update.backup for service in record.spec.services.values()),
-        rolled_back_because=record.rolled_back_because,
+        rolled_back_because=because,
         newer_services=observed.newer_services,
         message=message,
         fix=find_first_fix(record.spec, services) if record.rolled_back_from is None else advise_on_roll_back(observed),

@@ -17,6 +17,7 @@ from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.reasons_core import read_roll_back
 from zlayer.control.diagnosis.service_core import (
     REPLICA_STEPS,
+    advise_on_roll_back,
     check_revision,
     find_furthest,
     list_conditions,
@@ -168,7 +169,18 @@ def explain_deployment(evidence: Evidence) -> WhyView:
 
     Of services in the same state, a cause comes before its effects; then the one that has made a revision fail.
     """
-    return with_deployment_problems(_explain_services(evidence), evidence.problems)
+    view = _with_removed_culprit(_explain_services(evidence), evidence.observed)
+    return with_deployment_problems(view, evidence.problems)
+
+
+def _with_removed_culprit(view: WhyView, observed: ObservedDeployment) -> WhyView:
+    """Return the view with a roll-back that has removed the failed service. The logs of others do not explain it."""
+    record, (why, reason) = observed.record, read_roll_back(observed.record)
+    is_removed = reason.service in observed.failed and reason.service not in record.spec.services
+    if not is_removed or view.state != "ok":
+        return view
+    cause = f"revision {record.rolled_back_from} of {view.target} failed and was rolled back: {why}"
+    return WhyView(target=view.target, state="note", cause=cause, fix=advise_on_roll_back(observed), facts=view.facts)
 
 
 def _explain_services(evidence: Evidence) -> WhyView:

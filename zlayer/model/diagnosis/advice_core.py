@@ -137,6 +137,7 @@ KINDS: Mapping[str, Kind] = {
     "starting": Kind("start", "waits"),
     "waits-for-need": Kind("start", "waits", "zlayer why {p.deployment}/{p.other}", may_follow=True),
     "cannot-start": Kind("start", "wrong", _CORRECT, outlasts_replica=True),
+    "uninitialized": Kind("start", "wrong", _LOGS),
     "init-failed": Kind("start", "wrong", _LOGS, may_follow=True),
     "disk-missing": Kind("start", "wrong", "mount that disk on {p.node}", outlasts_replica=True),
     "state-unwritten": Kind("start", "wrong", "free some space on the disk of {p.node}", may_follow=True),

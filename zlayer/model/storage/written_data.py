@@ -7,6 +7,7 @@ the service gets another name or other variables, and when the deployment is rem
 import hashlib
 import re
 from collections.abc import Iterator, Mapping
+from pathlib import PurePosixPath
 
 import msgspec
 
@@ -125,6 +126,12 @@ def runs_postgres(service: Service) -> bool:
 def find_database_mount(service: Service) -> Volume | None:
     """Return the mount with the data of a database server."""
     return find_mount(service, find_place(service).folder)
+
+
+def find_host_data(mount: Volume, folder: str, replica: int) -> PurePosixPath:
+    """Return where a folder in a bind mount is on the node. The mount may contain other data, too."""
+    inner = PurePosixPath(folder).relative_to(mount.target)
+    return PurePosixPath(mount.host or "", str(replica) if mount.per_replica else "", mount.subpath or "", inner)
 
 
 def find_databases(spec: Deployment) -> dict[str, Database]:

@@ -181,6 +181,7 @@ CASES: dict[str, tuple[Shop, str]] = {
     "waits-for-need": (waiting_for_db(), "zlayer why shop/db"),
     "cannot-start": (never_started(fix="check name and tag"), "check name and tag"),
     "init-failed": (never_started(cause="init"), "zlayer logs shop/web/1"),
+    "uninitialized": (never_started("uninitialized", "zlayer stop shop/web"), "zlayer stop shop/web"),
     "disk-missing": (never_started("disk-missing", "mount /srv"), "mount /srv"),
     "state-unwritten": (
         with_replica({"phase": "pulling", "health": "unknown", "reason": Reason(kind="state-unwritten")}),
@@ -361,6 +362,19 @@ def test_the_fix_after_a_roll_back_needs_no_replica(kind: str) -> None:
     assert finding.fix == explain_service(shop.evidence(), "web").fix == verdict_of(state).fix
     assert _failure("shop", 1, state, 1.0, has_timeout=False).fix.startswith(finding.fix)
     assert (CASES["rolled-back" if kind == "crashed" else kind][1]) in finding.fix
+
+
+def test_the_fix_for_a_new_database_names_no_service_that_the_roll_back_has_removed() -> None:
+    reason = Reason(kind="uninitialized", fix="zlayer stop shop/db", service="db", replica=1)
+    because = f"it failed. Try: {reason.fix}"
+    fields = {"rolled_back_from": 1, "restores": 0, "rolled_back_because": because, "rolled_back_reason": reason}
+    db = service("db", volumes=(Volume(name="rows", target="/var/lib/postgresql/data"),))
+    shop = with_record(**fields).change(rollouts={"web": replace(ROLLING, state="rolled-back")})
+    shop = shop.change(failed={"web": WEB, "db": db})
+    (finding,) = findings_of(shop.problems())
+    assert "`zlayer volume rm shop/rows`" in finding.fix
+    assert "shop/db" not in repr(finding)
+    assert explain_deployment(shop.evidence()).fix == finding.fix
 
 
 def test_a_replica_on_a_removed_node_only_waits_for_its_successor() -> None:

@@ -45,6 +45,7 @@ from zlayer.node.agent.replica.state import KEPT_LOGS, ReplicaState
 from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import suggest_volume
+from zlayer.node.agent.volumes.postgres_files import check_initialization
 from zlayer.node.agent.volumes.redis_files import adapt_redis_files
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.images import StoredImage
@@ -392,6 +393,7 @@ class Replica:
             for target in new_targets:
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
             if spec.mounts:
+                await run_in_volume_thread(check_initialization, spec, assignment)
                 spec = await provide_sources(spec, record, services)
                 spec, adapted = await run_in_volume_thread(adapt_redis_files, spec)
                 if adapted:

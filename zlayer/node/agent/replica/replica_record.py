@@ -12,7 +12,7 @@ from typing import Literal
 
 import msgspec
 
-from zlayer.errors import ContainerStartError, DiskMissingError, NodeStateError, ZlayerError
+from zlayer.errors import ContainerStartError, DiskMissingError, NodeStateError, UninitializedError, ZlayerError
 from zlayer.model.allocation import AllocationStatus, EndCause, ExitRecord
 from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.ids import AllocationId, ContainerId, container_id
@@ -398,5 +398,9 @@ def reason_of(error: Exception | str) -> Reason:
     """Return what the servers need to know of an error that keeps a replica from starting."""
     if not isinstance(error, ZlayerError):
         return Reason()
-    kinds = {DiskMissingError.code: "disk-missing", NodeStateError.code: "state-unwritten"}
+    kinds = {
+        DiskMissingError.code: "disk-missing",
+        NodeStateError.code: "state-unwritten",
+        UninitializedError.code: "uninitialized",
+    }
     return Reason(kind=kinds.get(error.code, ""), fix=error.fix)
