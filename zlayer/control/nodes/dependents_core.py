@@ -85,6 +85,18 @@ def list_dependents(cluster: ClusterFacts, node: NodeId) -> tuple[Dependent, ...
     return (*failure.judge_quorum(), *services, *failure.judge_files(), *failure.judge_hosts())
 
 
+def _advise_on_quorum(cluster: ClusterFacts) -> str:
+    silent = [server for server in cluster.servers.servers if server.state == "silent" and server.name]
+    broken = {node.name for node in cluster.nodes.values() if node.broken_disk}
+    # An etcd that reports its version runs, although it stores no changes
+    stuck = [server.name for server in silent if server.version or server.name in broken]
+    stopped = [server.name for server in silent if server.name not in stuck]
+    steps = (
+        f"{verb} {', '.join(names)}" for verb, names in (("start", stopped), ("repair or replace", stuck)) if names
+    )
+    return "; ".join(steps) or _ADD_SERVER
+
+
 class _Failure:
     """The loss of one node."""
 
@@ -96,8 +108,7 @@ class _Failure:
         self._has_quorum = node.role != "server" if view.store == "sqlite" else view.may_fail >= votes
         self._movable = [one for one in cluster.services if not one.homes and self._runs_here(one)]
         self._unplaced = cluster.find_unplaced(node.id, self._movable)
-        silent = [server.name for server in view.servers if server.state == "silent" and server.name]
-        self._quorum_fix = f"start {', '.join(silent)}" if silent else _ADD_SERVER
+        self._quorum_fix = _advise_on_quorum(cluster)
 
     def judge_quorum(self) -> Iterator[Dependent]:
         if not self._has_quorum:

@@ -1,5 +1,6 @@
 """What depends on a node. Databases with a standby are in tests/histories/test_failover.py."""
 
+import pytest
 from rig.specs import deployment, service
 
 from zlayer.config import NodeLimits, SpecLimits
@@ -78,3 +79,19 @@ def test_a_regular_copy_is_named_with_its_age_and_its_command() -> None:
     (dependent,) = without_a(running("web", "a", homes={"a"}, copy=copy, copy_age_s=87.0))
     assert "or you use its copy, which is 87s old" in dependent.text
     assert dependent.fix.endswith("zlayer volume move shop/up b --from-standby")
+
+
+@pytest.mark.parametrize(
+    ("version", "disk", "fix"),
+    [("", "", "start b"), ("3.5.0", "", "repair or replace b"), ("", "writes do not finish", "repair or replace b")],
+)
+def test_only_a_stopped_server_is_to_be_started(version: str, disk: str, fix: str) -> None:
+    node = {"version": "", "cpu_millicores": 1, "memory_bytes": 1}
+    nodes = {name: NodeRecord(id=name, name=name, broken_disk=disk * (name == "b"), **node) for name in "ab"}
+    servers = (
+        ServerView(name="a", id="a", host="a", state="votes"),
+        ServerView(name="b", id="b", host="b", state="silent", version=version),
+    )
+    view = ClusterView(store="etcd", may_fail=0, servers=servers)
+    (quorum,) = list_dependents(ClusterFacts(nodes=nodes, servers=view, limits=NodeLimits()), "a")
+    assert quorum.fix == fix
