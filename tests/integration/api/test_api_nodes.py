@@ -11,6 +11,7 @@ from rig.control.control_plane import NODE, ROOT, ControlPlane, serving
 from rig.specs import deployment
 
 from zlayer.daemon.cluster.shared_settings import write_cluster_records
+from zlayer.model.cluster_api import ClusterView, ServerView
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord, OutageRecord
 from zlayer.model.storage.continuous import ContinuousRecord, Span, TargetChanges
@@ -78,11 +79,18 @@ async def test_a_removed_node_loses_its_keys_and_the_only_server_cannot_be_remov
     assert (refused.code, "it is the only server" in refused.err) == (1, True)
 
 
-async def test_removing_one_of_three_servers_warns_before_it_asks(plane: ControlPlane) -> None:
+@pytest.mark.parametrize("members", [("node-1", "s2", "s3"), ()], ids=["three servers", "after a recovery"])
+async def test_removing_one_of_three_members_warns_before_it_asks(
+    plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, members: tuple[str, ...]
+) -> None:
+    servers = tuple(ServerView(name=name, id=name, host=name, state="votes") for name in members)
+    monkeypatch.setattr(
+        "rig.control.control_plane.SINGLE_SERVER", ClusterView(store="sqlite", may_fail=0, servers=servers)
+    )
     for name in ("s2", "s3"):
         await plane.tables.nodes.put(name, msgspec.structs.replace(WORKER, id=name, name=name, role="server"))
     asked = await plane.zlayer("node", "rm", "s3")
-    assert (asked.code, "the cluster needs both node-1 and s2" in asked.err) == (2, True)
+    assert (asked.code, "the cluster needs both node-1 and s2" in asked.err) == (2, bool(members))
 
 
 async def test_a_prediction_counts_the_backups_and_moments_at_present_targets(plane: ControlPlane) -> None:

@@ -20,10 +20,10 @@ from zlayer.cli.remote.known_servers import forget_server
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.status.standbys import describe_takeovers
 from zlayer.cli.tables import nodes_table
-from zlayer.client.api_client import node_path
+from zlayer.client.api_client import ApiClient, ApiError, node_path
 from zlayer.errors import TimedOutError
 from zlayer.model.api import LabelRequest, NodeView
-from zlayer.model.cluster_api import NodeDetails, NodeSummary, check_no_only_data
+from zlayer.model.cluster_api import ClusterView, NodeDetails, NodeSummary, check_no_only_data
 
 REMOVAL_TIMEOUT_S = 90.0  # the response waits until a server has lost its vote
 
@@ -206,6 +206,15 @@ def _show_standbys(node: str) -> None:
         click.echo(printable(line), err=True)
 
 
+def _list_other_members(client: ApiClient, name: str) -> list[str]:
+    """Return the other servers that store the state. After a recovery, the lost servers are nodes, but no members."""
+    try:
+        members = client.get("/api/v1/cluster", ClusterView).servers
+    except ApiError:  # the removal reports what is wrong with the store
+        return []
+    return sorted(member.name for member in members if member.name and member.name != name)
+
+
 @node.command("rm")
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Also if the node does not report, or has the only copy of a volume.")
@@ -234,8 +243,9 @@ def remove(name: str, force: bool, timeout: float, yes: bool) -> None:
         click.echo(
             printable(f"warning: {node.name} still runs, at {', '.join(details.addresses) or 'its address'}"), err=True
         )
-    if node.role == "server" and len(servers) == 2:  # etcd cannot take a vote back
-        text = f"afterwards, the cluster needs both {' and '.join(servers)} to deploy, replace or fail over"
+    voters = _list_other_members(client, node.name) if node.role == "server" and len(servers) >= 2 else ()
+    if len(voters) == 2:  # etcd cannot take a vote back
+        text = f"afterwards, the cluster needs both {' and '.join(voters)} to deploy, replace or fail over"
         click.echo(printable(f"warning: {text}. Add a third server: zlayer machine add --server root@HOST"), err=True)
     confirm(f"Remove node {node.name!r} with {node.replicas} replicas from the cluster?", yes=yes)
     deadline = time.monotonic() + timeout
