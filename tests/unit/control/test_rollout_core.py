@@ -4,7 +4,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zlayer.config import RolloutLimits
+from zlayer.control.nodes.node_reports import NodeReports
 from zlayer.control.replicas.dependencies_core import Gate
+from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.rollout_core import (
     Await,
     Create,
@@ -16,14 +18,16 @@ from zlayer.control.rollout.rollout_core import (
     next_rollout_step,
 )
 from zlayer.control.rollout.service_core import Groups, ServiceState
+from zlayer.control.rollout.service_inputs import list_active_services, state_of_service
 from zlayer.control.rollout.startup_core import Others
 from zlayer.control.rollout.steady_core import is_steady
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
-from zlayer.model.deployment import Endpoint, Health, ImageSpec, Service, Stop, TcpCheck, Update, Volume
+from zlayer.model.deployment import Deployment, Endpoint, Health, ImageSpec, Service, Stop, TcpCheck, Update, Volume
 from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import AllocationUsage, NodeStats
-from zlayer.model.records import RolloutRecord
+from zlayer.model.records import DeploymentRecord, RolloutRecord
+from zlayer.store import Record
 
 NODE = NodeId("n1")
 LIMITS = RolloutLimits()
@@ -555,6 +559,23 @@ def test_a_stop_that_hangs_on_a_broken_disk_delays_only_what_must_not_run_twice(
     spec = msgspec.structs.replace(SPEC, update=Update(strategy=strategy))
     given = state(view(1, desired="stopped", stopped_at=NOW - 11), spec=spec, broken=frozenset({NODE}))
     assert bool(Groups(given, NOW).gone) == is_forgotten
+
+
+@pytest.mark.parametrize(("spec", "is_awaited"), [(SPEC, False), (OWN, True)])
+def test_a_deletion_waits_on_a_broken_disk_only_for_replicas_with_data(spec, is_awaited) -> None:
+    deployment = Deployment(version="v1", name="shop", services={"web": spec})
+    record = DeploymentRecord(spec=deployment, revision=2, created_at=1.0, updated_at=1.0, deleting=True)
+    snapshot = DeploymentSnapshot(
+        record=Record(("shop",), record, 1),
+        views={"web": [view(1, desired="stopped", stopped_at=NOW - 11)]},
+        services_with_address=frozenset(),
+        drained=frozenset(),
+        broken=frozenset({NODE}),
+        stats=NodeReports(STATS),
+        **{name: {} for name in ("revisions", "scales", "rollouts", "runs", "unrecorded_volumes")},
+    )
+    assert bool(Groups(state_of_service(snapshot, "web", 0.0), NOW).stopping) == is_awaited
+    assert bool(list_active_services(snapshot, NOW)) == is_awaited
 
 
 def failed_after_its_pull(created_at: float, phase: str = "stopped") -> ServiceState:

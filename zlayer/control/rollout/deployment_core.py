@@ -9,7 +9,7 @@ from zlayer.config import RolloutLimits
 from zlayer.control.replicas.deploy_order_core import is_same_image
 from zlayer.control.rollout.attempts_core import list_needed_revisions
 from zlayer.model.allocation import AllocationView
-from zlayer.model.deployment import Deployment, Stop
+from zlayer.model.deployment import Deployment, Service, Stop
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord
 from zlayer.model.workload import fingerprint
 
@@ -150,12 +150,16 @@ def _without_restarts(spec: Deployment) -> Deployment:
 
 def stop_of(service: str, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> Stop:
     """Return how the service's replicas stop: as declared now, else as in the last revision that had the service."""
+    spec = find_last_spec(service, record, revisions)
+    return spec.stop if spec is not None else Stop()
+
+
+def find_last_spec(service: str, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> Service | None:
+    """Return the service as it is declared now, else as in the last revision that had it."""
     if service in record.spec.services:
-        return record.spec.services[service].stop
-    for number in sorted(revisions, reverse=True):
-        if service in revisions[number].spec.services:
-            return revisions[number].spec.services[service].stop
-    return Stop()
+        return record.spec.services[service]
+    specs = (revisions[number].spec for number in sorted(revisions, reverse=True))
+    return next((spec.services[service] for spec in specs if service in spec.services), None)
 
 
 def list_newer_services(record: DeploymentRecord, restored: RevisionRecord | None) -> tuple[str, ...]:

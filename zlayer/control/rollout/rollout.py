@@ -21,9 +21,8 @@ from zlayer.control.nodes.node_reports import Liveness, read_reports
 from zlayer.control.replicas.dependencies import progress_of_jobs
 from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
 from zlayer.control.replicas.deploy_order_core import Order, plan_order
-from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.rollout.canary_core import apply_canary, canary_decision
-from zlayer.control.rollout.deployment_core import last_good, newly_good, stop_of, upkeep, wants_canary
+from zlayer.control.rollout.deployment_core import last_good, newly_good, upkeep, wants_canary
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot, snapshot_deployments
 from zlayer.control.rollout.images_core import services_without_image
 from zlayer.control.rollout.rollout_core import (
@@ -39,7 +38,13 @@ from zlayer.control.rollout.rollout_core import (
     next_rollout_step,
 )
 from zlayer.control.rollout.service_core import ServiceState
-from zlayer.control.rollout.service_inputs import gate_of_service, read_startups, rollout_event, state_of_service
+from zlayer.control.rollout.service_inputs import (
+    gate_of_service,
+    list_active_services,
+    read_startups,
+    rollout_event,
+    state_of_service,
+)
 from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.control.rollout.startup_core import Startup, others_of
 from zlayer.control.rollout.steady_core import has_stopped, is_steady
@@ -371,11 +376,7 @@ class RolloutController:
         now = self._clock.now()
         by_service = (*snapshot.views.items(), *snapshot.runs.items())
         everything = [view for _, views in by_service for view in views]
-        active = frozenset(
-            name
-            for name, views in by_service
-            if not all(is_gone(view, snapshot.stats, now, stop_of(name, record, snapshot.specs)) for view in views)
-        )
+        active = list_active_services(snapshot, now)
         recorded = snapshot.scales.keys() | snapshot.rollouts.keys() | snapshot.services_with_address
         rollouts = {name: rollout.value for name, rollout in snapshot.rollouts.items()}
         due = upkeep(record, snapshot.specs, rollouts, everything, active, frozenset(recorded), self._config.rollout)

@@ -33,6 +33,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     continues: int = 0  # see `DeploymentRecord`
     keeps_newer_image: bool = False  # the roll-back has left the service with the image that wrote its data
     spec: Service | None  # None: no longer declared, or the deployment is being deleted
+    last_spec: Service | None = None  # `spec`, else that of the last revision that had the service
     workload: str = ""  # fingerprint of `spec`
     stop: Stop = Stop()  # stop settings of `spec`, else of the last revision that had the service
     wanted: int = 0
@@ -130,9 +131,10 @@ def leaves_broken_disk(view: AllocationView, state: ServiceState) -> bool:
 
 
 def _is_left_on_broken_disk(view: AllocationView, state: ServiceState, now: float) -> bool:
-    if view.allocation.node not in state.broken or state.spec is None:
+    spec = state.spec or state.last_spec
+    if view.allocation.node not in state.broken or spec is None:
         return False
-    return is_abandoned(view, state.spec, state.views, now)
+    return is_abandoned(view, spec, state.views, now)
 
 
 def _is_apart_from_network(view: AllocationView, state: ServiceState) -> bool:

@@ -4,7 +4,9 @@ from collections.abc import Sequence
 
 from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, evaluate_gate
 from zlayer.control.replicas.deploy_order_core import Order, with_order
-from zlayer.control.rollout.deployment_core import last_good, list_newer_services, stop_of
+from zlayer.control.replicas.readiness_core import is_gone
+from zlayer.control.rollout.broken_disk_core import is_abandoned
+from zlayer.control.rollout.deployment_core import find_last_spec, last_good, list_newer_services, stop_of
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.images_core import gate_of_images
 from zlayer.control.rollout.service_core import Origin, ServiceState
@@ -37,6 +39,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         continues=record.continues,
         keeps_newer_image=name in list_newer_services(record, snapshot.specs.get(record.restores or 0)),
         spec=spec,
+        last_spec=find_last_spec(name, record, snapshot.specs),
         workload=fingerprint(spec) if spec is not None else "",
         stop=stop_of(name, record, snapshot.specs),
         wanted=scale.value.wanted if scale is not None and not (spec is not None and has_runs(spec)) else 0,
@@ -60,6 +63,20 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
     )
 
 
+def list_active_services(snapshot: DeploymentSnapshot, now: float) -> frozenset[str]:
+    """Return the services with a replica or run that may still run, and whose stop is awaited."""
+    record, active = snapshot.record.value, set()
+    for name, views in (*snapshot.views.items(), *snapshot.runs.items()):
+        spec, stop = find_last_spec(name, record, snapshot.specs), stop_of(name, record, snapshot.specs)
+        for view in views:
+            is_stuck = view.allocation.node in snapshot.broken and not view.allocation.run
+            is_left = is_stuck and spec is not None and is_abandoned(view, spec, views, now)
+            if not (is_left or is_gone(view, snapshot.stats, now, stop)):
+                active.add(name)
+                break
+    return frozenset(active)
+
+
 def _awaits_room(snapshot: DeploymentSnapshot, name: str) -> bool:
     """Return whether a replica has no node while one of its own service, or of a service that yields, drains."""
     if all(view.allocation.node is not None for view in snapshot.views.get(name, ())):
@@ -81,6 +98,7 @@ def _has_stopping_dependents(snapshot: DeploymentSnapshot, name: str) -> bool:
         if record.deleting or (other.name in scales and scales[other.name].value.wanted == 0)
         if any(dependency.service == name for dependency in other.depends)
         for view in snapshot.views.get(other.name, ())
+        if view.allocation.node not in snapshot.broken  # a hung disk keeps them from stopping
     )
 
 
