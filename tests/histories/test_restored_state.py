@@ -201,3 +201,15 @@ def test_a_regular_copy_no_longer_counts_after_the_removal_of_its_node() -> None
         await world.until(lambda: not any(one.copied_at for one in world._server.volumes.copies()), "the copy's end")
 
     play("copied", story)
+
+
+def test_a_restored_state_lists_no_failover_of_the_former_cluster() -> None:
+    async def story(world: Recovery) -> None:
+        standbys = world._tables.standbys
+        (stored,) = await standbys.all()
+        failover = {"failover": "its node was lost", "failover_at": world._clock.now()}
+        await standbys.put(stored.key, msgspec.structs.replace(stored.value, **failover))
+        await world.restore_state()
+        assert not any(one.value.failover for one in await standbys.all())
+
+    play("streaming", story)

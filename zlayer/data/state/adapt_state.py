@@ -355,17 +355,20 @@ async def _scale_to_zero(tables: Tables, key: tuple[str, str], now: float) -> Op
 
 
 async def mark_survivors(tables: Tables) -> list[Operation]:
-    """Mark the standbys and regular copies: their data may be newer than what the volumes get from backups."""
+    """Mark the standbys and regular copies: their data may be newer than what the volumes get from backups. Forget
+    the failovers of the former cluster."""
     writes: list[Operation] = [
         tables.volume_copies.op_put(record.key, msgspec.structs.replace(record.value, is_survivor=True))
         for record in await tables.volume_copies.all()
         if record.value.copied_at
     ]
     for record in await tables.standbys.all():
-        if record.value.has_data:
-            is_current = record.value.state == "streaming" or record.value.is_heir
-            marked = msgspec.structs.replace(record.value, survivor="current" if is_current else "behind")
+        marked = msgspec.structs.replace(record.value, failover="")
+        if marked.has_data:
+            is_current = marked.state == "streaming" or marked.is_heir
+            marked = msgspec.structs.replace(marked, survivor="current" if is_current else "behind")
             marked = msgspec.structs.replace(marked, period="", is_synchronous=False)  # it may have ended since
+        if marked != record.value:
             writes.append(tables.standbys.op_put(record.key, marked))
     return writes
 
