@@ -235,6 +235,21 @@ def test_missing_data_that_no_service_mounts_is_reported_until_it_is_restored(is
     play(steps, app=WHOLE_APP)
 
 
+def test_an_unmounted_volume_with_only_a_continuous_backup_is_reported() -> None:
+    async def steps(story: Story) -> None:
+        story.site.write()
+        await asyncio.sleep(CATCH_UP_S)
+        site = await lose_server(story)
+        await site.control.run("down shop")
+        await until(lambda: site.control.admission.find_record("shop") is None, "the removal")
+        backups = site.tables.data_backups
+        await site.cache.write(site.tables, (), [backups.op_delete(one.key) for one in await backups.all()])
+        causes = {one.subject: one.cause for one in site.control.problems.list().problems if one.kind == "missing-data"}
+        assert "the continuous backup of shop/db" in causes["shop/data"]
+
+    play(steps, is_continuous=True)
+
+
 def test_the_advice_gives_up_missing_data_that_no_service_mounts() -> None:
     async def steps(story: Story) -> None:
         site = await lose_server(story)

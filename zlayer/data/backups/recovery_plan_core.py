@@ -119,7 +119,7 @@ def describe_offer(deployment: str, offer: Offer) -> str:
 
 def locate_unmounted(volume: LostVolume, holdings: Holdings, services: Iterable[Service]) -> str:
     """Return the backup or copy with the data of a volume that none of the deployed `services` mounts; empty: there is
-    none. `holdings` has the backups of the whole deployment."""
+    none. `holdings` has the backups of the whole deployment, and the moments of this volume with their services."""
     written = {name for service in services for name in list_written(service).values()}
 
     def is_match(part: DataPart) -> bool:
@@ -127,9 +127,13 @@ def locate_unmounted(volume: LostVolume, holdings: Holdings, services: Iterable[
             return part.name.startswith(f"{FOLDER_PREFIX}-") and part.name not in written
         return part.name == volume.key[1] and part.volume[1:] in ((), volume.key[2:])
 
-    having = holdings.only(backup for backup in holdings.backups if any(map(is_match, list_parts(backup))))
-    if isinstance(backup := choose_recovery(having), DataBackup):
-        return f"backup {backup.id} of {backup.deployment}/{backup.service}"
+    backups = (backup for backup in holdings.backups if any(map(is_match, list_parts(backup))))
+    source = choose_recovery(holdings.only((*backups, *holdings.moments)))
+    if isinstance(source, DataBackup):
+        return f"backup {source.id} of {source.deployment}/{source.service}"
+    if source is not None:
+        service = f"{volume.key[0]}/{source.span.service}"
+        return f"the continuous backup of {service}, up to {format_utc(source.span.until)}"
     return choose_source(volume.key[0], volume, {}).origin
 
 

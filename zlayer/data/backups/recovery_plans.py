@@ -13,6 +13,7 @@ from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.recoveries import Recoveries
+from zlayer.data.backups.recovery_core import list_moments
 from zlayer.data.backups.recovery_plan_core import (
     LostVolume,
     Offer,
@@ -33,6 +34,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, describe_mount, select_mounted
+from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.recovery_plans import KeptVolume, PlannedVolume, RecoveryPlan, RecoveryStep
 from zlayer.model.storage.roles import role_of, treatment_of
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
@@ -152,9 +154,9 @@ class RecoveryPlans:
         if not (keys := self._list_unmounted(deployment)):
             return
         stored = self._cache.snapshot(self._tables.data_backups).items()
-        backups = (one.value for key, one in stored if key[0] == deployment and not one.value.is_expired)
-        holdings = self._backups.holdings(deployment, "").only(backups)
+        backups = [one.value for key, one in stored if key[0] == deployment and not one.value.is_expired]
         for key in keys:
+            holdings = self._backups.holdings(deployment, "").only((*backups, *self._list_moments(key)))
             if origin := locate_unmounted(self._describe_volume(key), holdings, self._list_services(deployment)):
                 cause = f"its data {'may be' if is_host_folder(key) else 'is'} in {origin}"
                 if self._later_backups.is_unread(deployment):
@@ -168,6 +170,14 @@ class RecoveryPlans:
                     f"zlayer volume release {shlex.quote(volume_name(key))}",
                     deployment=deployment,
                 )
+
+    def _list_moments(self, volume: VolumeKey) -> Iterator[Covering]:
+        """Yield the continuous backups of a volume. Their spans name the services that have uploaded them."""
+        replace = msgspec.structs.replace
+        for (deployment, service), stored in self._cache.snapshot(self._tables.data_continuous).items():
+            if (deployment, stored.value.volume) == volume:
+                for moment in list_moments(stored.value):
+                    yield replace(moment, span=replace(moment.span, service=moment.span.service or service))
 
     def _list_unmounted(self, deployment: str) -> Sequence[VolumeKey]:
         missing = list_missing(self._cache, self._tables, deployment)
