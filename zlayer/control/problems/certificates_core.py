@@ -21,6 +21,23 @@ def find_bad_certificates(status: ClusterStatus, now: float) -> Iterator[Finding
             yield problem
 
 
+def find_unordered_certificates(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield one warning for all public hosts that keep a self-signed certificate, because ACME is off. That may be
+    intended, so it is only listed, and concerns no service. Private names and endpoints never have this state."""
+    unordered = [one for one in status.certificates if one.state == "self-signed"]
+    if unordered and not status.is_rehearsal:
+        others = len(unordered) - 1
+        more = f" and of {others} other host{'s' * (others > 1)}" if others else ""
+        yield Problem(
+            kind="self-signed",
+            subject="certificates",
+            summary=f"browsers refuse the self-signed certificate of {unordered[0].name}{more}",
+            cause=unordered[0].message,
+            command="zlayer certificate ls",
+            is_silent=True,
+        )
+
+
 def _judge(certificate: CertificateView, now: float) -> Problem | None:
     name = certificate.name
     services = sorted({endpoint.rpartition("/")[0] for endpoint in certificate.endpoints})

@@ -52,6 +52,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     databases_core.find_exhausted_databases,
     jobs_core.find_failed_jobs,
     certificates_core.find_bad_certificates,
+    certificates_core.find_unordered_certificates,
     backups_core.find_failed_backups,
     backups_core.find_unsent_changes,
     backups_core.find_lost_targets,

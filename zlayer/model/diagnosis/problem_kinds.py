@@ -100,6 +100,7 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
     "missed-run": ProblemRow("", "service_after_s", is_repeated=False),
     "skipped-runs": ProblemRow("", is_repeated=False),
     "certificate": ProblemRow("the certificate {} was renewed", "service_after_s", has_good=True),
+    "self-signed": ProblemRow("", is_repeated=False, is_advice=True),
     "node": ProblemRow(
         "node {} reports again",
         "node_after_s",

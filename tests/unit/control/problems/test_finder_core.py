@@ -456,3 +456,11 @@ def test_a_node_that_turns_visitors_away_is_named_with_its_reason() -> None:
         "db1 answers /.zlayer/ready with 503",
         "it reaches no other node",
     )
+
+
+def test_hosts_without_acme_are_one_warning_that_is_only_listed() -> None:
+    states = {"a.test": "self-signed", "b.test": "self-signed", "db.internal": "ok"}
+    views = [CertificateView(name=name, source="self-signed", state=state) for name, state in states.items()]
+    (problem,) = find(certificates=views).problems.values()
+    assert problem.summary == "browsers refuse the self-signed certificate of a.test and of 1 other host"
+    assert (problem.severity, problem.is_silent, problem.services) == ("warning", True, ())
