@@ -3,7 +3,7 @@
 import contextlib
 import itertools
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from http import HTTPStatus
 
 import click
@@ -55,18 +55,20 @@ def restore_all(client: ApiClient) -> bool:
             failed.append(step)
             click.echo(f"{name}: {exc}", err=True)
     started |= dict.fromkeys(_list_unplanned(client, plan), PRESENT_FILES)
-    are_ready, started_at = not failed, time.monotonic()
+    unready, started_at = {step.deployment for step in failed}, time.monotonic()
     for name, data in started.items():  # only now: a service may need one that was restored after it
         if problem := _wait_until_ready(client, name, started_at):
-            are_ready = False
+            unready.add(name.partition("/")[0])
             click.echo(
                 f"{name} has {data}\n  but is not ready: {printable(problem)}\n  try: zlayer why {name}", err=True
             )
         else:
             click.echo(f"{name} runs with {data}")
+    for deployment in sorted({name.partition("/")[0] for name in started} - unready):
+        _wait_for_others(client, deployment, started, started_at)
     _print_other_data(client)
     _print_kept(plan)
-    return are_ready
+    return not unready
 
 
 def _read_plan(client: ApiClient) -> RecoveryPlan:
@@ -256,6 +258,14 @@ def _wait_until_ready(client: ApiClient, name: str, since: float) -> str:
             if progress is state:
                 click.echo(f"waiting for {name}: {printable(problem)}", err=True)
     return problem
+
+
+def _wait_for_others(client: ApiClient, deployment: str, restored: Collection[str], since: float) -> None:
+    """Wait for the services without data, which the site needs as well. Their failure is no failure of the restore."""
+    state = client.get(deployment_path(deployment, "/status"), DeploymentProgress)
+    for name in (f"{deployment}/{one.name}" for one in state.services if one.desired_replicas):
+        if name not in restored and (problem := _wait_until_ready(client, name, since)):
+            click.echo(f"warning: {name} is not ready: {printable(problem)}\n  try: zlayer why {name}", err=True)
 
 
 def _why_not_ready(service: ServiceDetails) -> str:

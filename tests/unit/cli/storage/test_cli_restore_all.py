@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from zlayer.cli.storage import data_backup
@@ -10,7 +11,7 @@ from zlayer.client.api_client import ApiError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataBackup
 from zlayer.model.storage.former_data import STRAY
-from zlayer.model.storage.recovery_plans import RestoreChoice
+from zlayer.model.storage.recovery_plans import RecoveryPlan, RecoveryStep, RestoreChoice
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import UNCONFIRMED, FormerView, VolumeView
 
@@ -65,6 +66,27 @@ def test_no_backup_replaces_what_a_silent_standby_has(
     assert f"{fix}; to use the backup instead: zlayer restore shop/db" in said
     assert all(f"the volumes on {node} were not checked" in said for node in ("n1", "n2"))
     assert f"may be newer. To use it: {found.command}" in said
+
+
+def test_the_services_without_data_are_awaited_too(capsys, monkeypatch) -> None:
+    replicas, awaited = {"db": 1, "web": 2, "stopped": 0}, []
+    services = [SimpleNamespace(name=name, desired_replicas=count) for name, count in replicas.items()]
+    plan = RecoveryPlan(steps=(RecoveryStep(deployment="shop", service="db", action="restore"),))
+    client = SimpleNamespace(
+        get=lambda path, _: SimpleNamespace(services=services) if path.endswith("/status") else [],
+        raw=lambda *_, **__: msgspec.json.encode(plan),
+        nodes=list,
+    )
+
+    def wait(_client: object, name: str, _since: float) -> str:
+        awaited.append(name)
+        return "it has crashed" if name == "shop/web" else ""
+
+    monkeypatch.setattr("zlayer.cli.storage.restore_all._do_step", lambda *_, **__: "its data")
+    monkeypatch.setattr("zlayer.cli.storage.restore_all._wait_until_ready", wait)
+    assert restore_all(client)
+    assert awaited == ["shop/db", "shop/web"]
+    assert "warning: shop/web is not ready: it has crashed" in capsys.readouterr().err
 
 
 def test_a_restore_names_the_newer_backup_that_it_skips(capsys, monkeypatch) -> None:
