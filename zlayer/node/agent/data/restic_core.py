@@ -8,6 +8,8 @@ from zlayer.model.storage.data import NO_REPOSITORY
 LOCKED = "repository is already locked"
 WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of restic
 DAILY_CAP = r"(?i:(?:transaction|download)[\w ()]* cap exceeded)"  # a pattern for Backblaze's messages
+# restic 0.14 prints an unexpected error with Go's stack trace: two lines for each function
+_STACK_FRAME = re.compile(r"^\S+\n\t\S+\.(?:go|s):\d+$", re.MULTILINE)
 _NO_SNAPSHOT = "no matching ID found"
 _NO_PACK = re.compile(r"<data/\w+>.*(no such file|not exist|\b404\b)|not found in repository")
 _REFUSED = re.compile(rf"Access Denied|[Ss]ignature|Access Key Id|\b40[13]\b|{DAILY_CAP}")
@@ -38,7 +40,7 @@ def find_lost_file(printed: str) -> str:
 
 def find_reason(printed: str) -> str:
     """Return the part of restic's output that names the cause."""
-    lines = [line for line in printed.splitlines() if line.strip()]
+    lines = [line for line in _STACK_FRAME.sub("", printed).splitlines() if line.strip()]
     if locked := next((line for line in lines if LOCKED in line), ""):
         return locked
     fatal = next((at for at, line in enumerate(lines) if line.startswith("Fatal:")), max(0, len(lines) - 3))
