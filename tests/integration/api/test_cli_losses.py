@@ -68,6 +68,7 @@ async def test_a_roll_back_keeps_a_ready_database_and_an_undo_names_the_risk(tmp
         await api.deployed(file_of(version="v3"))
         done = await api.zlayer("rollout", "undo", "shop")
         assert (done.code, "warning: shop/db goes back to registry.test/db:v2" in done.err) == (0, True)
+        assert "zlayer restore shop/db --at ID" in done.err  # the newest backup may be one of the newer image
         await api.deploy(file_of(version="stuck"))
 
         def has_started() -> bool:

@@ -90,13 +90,14 @@ def find_undo_risks(stored: StoredState, record: DeploymentRecord, earlier: Depl
             if reader.name in named:
                 continue
             named.add(reader.name)
+            name = f"{earlier.name}/{reader.name}"
             yield Loss(
                 kind="service",
                 name=reader.name,
-                what=f"{earlier.name}/{reader.name} goes back to {reader.image.name}, which may be unable to read its "
+                what=f"{name} goes back to {reader.image.name}, which may be unable to read its "
                 f"data: {writer.image.name} has run on it",
-                fix="if it does not start, deploy the newer image again, or restore a backup: "
-                f"zlayer restore {earlier.name}/{reader.name}",
+                fix="if it does not start, deploy the newer image again, or restore a backup from before that image: "
+                f"zlayer backup ls {name}, then: zlayer restore {name} --at ID",
                 confirmed_by="accepts_losses" if _was_kept(stored, record, reader.name) else "",
             )
 
