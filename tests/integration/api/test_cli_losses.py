@@ -9,6 +9,9 @@ from rig.control.control_plane import serving
 
 from zlayer.client import connect
 from zlayer.client.api_client import ApiError
+from zlayer.config import SpecLimits
+from zlayer.control.admission.senders import Submission
+from zlayer.spec import parse
 
 CHECK = {"check": {"type": "tcp", "port": 9}}
 
@@ -78,3 +81,12 @@ async def test_a_roll_back_keeps_a_ready_database_and_an_undo_names_the_risk(tmp
         await api.until(has_started)
         (risk,) = (await api.get("/api/v1/deployments/shop/undo")).json["losses"]
         assert "db:stuck has run on it" in risk["what"]
+
+
+async def test_the_advice_after_a_failed_push_is_to_push_a_correction(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api:
+        await api.deployed(file_of())
+        pushed = parse(file_of(web="stuck"), source="shop.yaml", limits=SpecLimits()).require()
+        await api.admission.admit(pushed, by="push", submission=Submission())
+        await api.until(lambda: api.deployments.get("shop").status == "rolled-back")
+        assert api.deployments.get("shop").fix == "correct the mistake, then: git push"

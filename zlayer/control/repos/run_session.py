@@ -13,6 +13,7 @@ from zlayer.base.clock import Clock
 from zlayer.control.repos.access import RepoSecrets
 from zlayer.control.repos.deployed import read_deployed
 from zlayer.errors import ConflictError, TimedOutError, TooLargeError, UnauthorizedError
+from zlayer.model.diagnosis.deploy_command_core import PUSH_USER
 from zlayer.model.repos import job
 from zlayer.model.repos.address_core import check_branch
 from zlayer.model.repos.api import MAX_FILE_BYTES
@@ -167,7 +168,7 @@ class RunSession:
     def _describe_caller(self) -> Principal:
         if self._is_push or self._run.caller is None:
             name = self._repo.name.lower()
-            return Principal("token", "push", ("deployer",), (name,), id=f"repo-{self._repo.id}")
+            return Principal("token", PUSH_USER, ("deployer",), (name,), id=f"repo-{self._repo.id}")
         return msgspec.convert(self._run.caller, Principal, from_attributes=True)
 
     def _check_not_held(self) -> None:

@@ -318,7 +318,7 @@ class Deployments:
             dns_hosts=self._dns_hosts(),
             note=self._find_note(record),
             expires_at=self._find_expiry(record),
-            deploy_command=name_deploy_command(sent.spec, sent.file) if sent else name_deploy_command(record.spec, ""),
+            deploy_command=_name_command(record, sent),
         )
 
     def _find_held_runs(self, key: str) -> Mapping[str, Collection[int]]:
@@ -349,3 +349,9 @@ def _by_deployment(by_service: Mapping[tuple[str, str], T]) -> Mapping[str, Mapp
     for (deployment, service), value in by_service.items():
         by_deployment.setdefault(deployment, {})[service] = value
     return by_deployment
+
+
+def _name_command(record: DeploymentRecord, sent: RevisionRecord | None) -> str:
+    if sent is None:
+        return name_deploy_command(record.spec, "")
+    return name_deploy_command(sent.spec, sent.file, (sent.sender or sent).by)

@@ -7,6 +7,7 @@ from zlayer.model.api import CONVERTED, DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.model.diagnosis.advice_core import UNKNOWN_DEPLOY
 
+PUSH_USER = "push"  # the sender of the revisions that a push to a followed repository has made
 _BUILT = "zlayer.local/"  # starts the names of the images that `zlayer ship` has built
 _MAX_FILE_CHARS = 200
 _ENDINGS = (".yaml", ".yml", ".json")
@@ -21,9 +22,11 @@ def name_file(request: DeployRequest) -> str:
     return file if is_named and file.endswith(_ENDINGS) and file.isprintable() and len(file) <= _MAX_FILE_CHARS else ""
 
 
-def name_deploy_command(spec: Deployment, file: str) -> str:
+def name_deploy_command(spec: Deployment, file: str, by: str = "") -> str:
     """Return the command for the project's folder. `zlayer deploy` refuses a file with `build`, so a deployment with a
-    built image needs `zlayer ship`, and so does a preview."""
+    built image needs `zlayer ship`, and so does a preview. `by`: the sender of the revision."""
+    if by == PUSH_USER and not spec.branch:
+        return "git push"
     if spec.branch or any(service.image.name.startswith(_BUILT) for service in spec.services.values()):
         is_usual = not file or PurePath(file).name in _USUAL_FILES
         command = "zlayer ship" if is_usual else f"zlayer ship {shlex.quote(file)}"
