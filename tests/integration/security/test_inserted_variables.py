@@ -246,6 +246,15 @@ def test_a_service_keeps_its_variables_with_another_image_until_it_is_a_database
     assert seen(laptop) == {}
 
 
+def test_a_stored_value_that_outlasts_its_line_is_named(laptop: Sender) -> None:
+    ship(laptop, "LEVEL=info\n", web="build: ., environment: {LEVEL: '${LEVEL}'}")
+    env(laptop, "set", "LEVEL=debug")
+    assert f"stays in web. To remove that too: zlayer env rm {laptop.name} LEVEL" in ship(laptop, None, web="build: .")
+    assert seen(laptop) == {"LEVEL": "debug"}
+    env(laptop, "rm", "LEVEL")
+    assert seen(laptop) == {}
+
+
 def test_a_renamed_deployment_is_told_what_it_would_leave_behind(laptop: Sender) -> None:
     endpoint = f"{{name: web, protocol: http, host: {laptop.name}.test, port: 80, expose: public}}"
     web = f"{QUICK[:-1]}, image: {{name: {IMAGE}}}, env: {{S: $R:key}}, endpoints: [{endpoint}]"

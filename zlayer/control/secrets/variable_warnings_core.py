@@ -35,6 +35,20 @@ def list_warnings(asked: Deployment, secrets: Mapping[str, SecretRecord], contex
             yield from _warn_of_places(after, name, receivers, uses.get(name, []), context)
     if context.before is not None:
         yield from _warn_of_receivers(after, context.before, stored, defaults, context)
+        yield from _warn_of_deleted_lines(after, context.before)
+
+
+def _warn_of_deleted_lines(after: Deployment, before: Deployment) -> Iterator[str]:
+    """Yield the variables that the file no longer gives to a service, which keeps them as stored ones."""
+    keepers: dict[str, list[str]] = {}
+    for key in sorted(after.services.keys() & before.services.keys()):
+        for name in sorted(after.services[key].variables.keys() & before.services[key].env.keys()):
+            keepers.setdefault(name, []).append(key)
+    for name, services in keepers.items():
+        yield (
+            f"{name} is removed from the file, but its value from `zlayer env set` stays in {list_words(services)}. "
+            f"To remove that too: zlayer env rm {VariableOwner.of(after).words} {name}"
+        )
 
 
 def _warn_of_file(after: Deployment, variable: StoredVariable, receivers: list[str], uses: list[Use]) -> Iterator[str]:
