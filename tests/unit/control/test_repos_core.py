@@ -8,12 +8,13 @@ from msgspec.structs import replace
 
 from zlayer.control.repos import follow_core, polls_core
 from zlayer.control.repos.follow_core import Deployed, Hold
+from zlayer.control.repos.state_core import judge_repo
 from zlayer.errors import InvalidError
 from zlayer.model.repos import git_core
 from zlayer.model.repos.address_core import check_branch, is_inner_path, parse_address
 from zlayer.model.repos.git_core import GitAccess
 from zlayer.model.repos.job import End
-from zlayer.model.repos.records import RepoRecord, Trouble
+from zlayer.model.repos.records import Attempt, RepoRecord, Trouble
 
 HEAD = "a" * 40
 REPO = RepoRecord(id="1", name="shop", folder="shop", added_at=0, url="git@h:shop", is_deployed=True, follows=1.0)
@@ -126,3 +127,13 @@ def test_an_interrupted_push_is_repeated_once() -> None:
         if (repo := follow_core.note_head(repo, HEAD, DEPLOYED, now)).is_running:
             repo, starts = follow_core.end_interrupted(repo, repo.run, DEPLOYED, now), starts + 1
     assert starts == 2
+
+
+@pytest.mark.parametrize(
+    ("commit", "undone_at", "state"),
+    [("bbbbbbb", 9.0, "held"), ("bbbbbbb", 2.0, "up-to-date"), ("aaaaaaa", 9.0, "up-to-date")],
+)
+def test_a_repository_whose_head_was_undone_is_not_up_to_date(commit: str, undone_at: float, state: str) -> None:
+    repo = replace(REPO, head=HEAD, attempt=Attempt(commit=HEAD, state="succeeded", at=5.0))
+    verdict = judge_repo(repo, replace(DEPLOYED, commit=commit, undone_at=undone_at))
+    assert (verdict.state, verdict.command) == (state, "")

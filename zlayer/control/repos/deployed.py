@@ -18,6 +18,7 @@ def read_deployed(cache: WatchCache, tables: Tables, repo: RepoRecord, now: floa
         created_at=record.created_at,
         revision=record.revision,
         commit=_find_commit(cache, tables, record),
+        undone_at=_find_undo(cache, tables, record),
         services=tuple(record.spec.services),
         hold=next(_find_holds(cache, tables, record, now), None),
     )
@@ -31,6 +32,15 @@ def _find_commit(cache: WatchCache, tables: Tables, record: DeploymentRecord) ->
             return (revision.sender or revision).note.removesuffix("+changes")
         number = revision.restores
     return ""
+
+
+def _find_undo(cache: WatchCache, tables: Tables, record: DeploymentRecord) -> float:
+    number = record.revision
+    while (revision := cache.find(tables.revisions, *revision_key(record.spec.key, number)).value) is not None:
+        if revision.restores is not None and revision.rolled_back_from is None:
+            return revision.created_at
+        number -= 1
+    return 0.0
 
 
 def _find_holds(cache: WatchCache, tables: Tables, record: DeploymentRecord, now: float) -> Iterator[Hold]:

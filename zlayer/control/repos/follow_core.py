@@ -31,6 +31,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True):
     created_at: float
     revision: int
     commit: str = ""  # abbreviated; empty: not known
+    undone_at: float = 0.0  # of the last `rollout undo` among the kept revisions; 0: there is none
     services: tuple[str, ...] = ()
     hold: Hold | None = None
 

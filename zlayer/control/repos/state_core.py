@@ -46,6 +46,9 @@ def judge_repo(repo: RepoRecord, deployed: Deployed | None) -> Verdict:
         return Verdict("held", f"{behind}: the push waits while {deployed.hold.what}", "", deployed.hold.fix)
     if attempt is not None and attempt.state != "succeeded":
         return _judge_attempt(repo, attempt, deployed)
+    # The commits alone prove nothing: a push that changes no file of the app makes no revision
+    if attempt is not None and deployed.undone_at > attempt.at and not is_same_commit(deployed.commit, repo.head):
+        return Verdict("held", f"{behind}: a rollback holds until the next push, or until: {deploy}")
     return Verdict("up-to-date")
 
 
