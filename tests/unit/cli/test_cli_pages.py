@@ -15,6 +15,8 @@ from zlayer.cli.main import cli
 from zlayer.client.api_client import ApiError
 from zlayer.errors import InvalidError
 from zlayer.model.api import SettingView
+from zlayer.model.problems import ProblemList, ProblemView
+from zlayer.model.storage.updates import WayBack
 
 TEXTS = Path(__file__).with_name("pages.txt").read_text().split("$ zlayer ")[1:]
 PAGES = {words: text for words, _, text in (text.partition("\n") for text in TEXTS)}
@@ -123,3 +125,14 @@ def test_an_empty_name_is_refused(servers: Path, words: str) -> None:
 def test_json_has_all_fields_of_a_newer_server(servers: Path) -> None:
     for words in ("get node", "get deployments", "status", "describe shop", "events"):
         assert '"later"' in run(servers / "later", f"{words} -o json").output
+
+
+@pytest.mark.parametrize("words", ["status", "status shop"])
+def test_status_shows_the_way_back_after_a_failed_migration(tmp_path: Path, words: str) -> None:
+    failed = ProblemView(kind="deploy", subject="shop", deployment="shop", severity="error", summary="it failed")
+    answers = {
+        "/api/v1/problems": ProblemList(problems=(failed,)),
+        "/api/v1/deployments/shop/way-back": [WayBack(summary="the new code may have changed the database db")],
+    }
+    with answering(tmp_path / "api", {**ANSWERS, **answers}):
+        assert "shop:\nThe new code may have changed the database db.\n" in run(tmp_path / "api", words).stderr

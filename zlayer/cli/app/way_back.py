@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import click
 
+from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_age, format_local_time, printable
 from zlayer.client.api_client import ApiClient, deployment_path
 from zlayer.errors import DeployFailedError, ZlayerError
@@ -25,6 +26,14 @@ def print_way_back(client: ApiClient, deployment: str) -> None:
     """Print the way back to standard error, if there is one."""
     for line in _read_lines(client, deployment):
         click.echo(printable(line), err=True)
+
+
+def print_named_way_back(client: ApiClient, deployment: str, timeout_s: float) -> None:
+    """Print the way back to standard error, under the deployment's name, if the server answers in time."""
+    with contextlib.suppress(ZlayerError):
+        raw = client.raw("GET", deployment_path(deployment, "/way-back"), timeout_s=timeout_s)
+        for way in read_response(raw, list[WayBack]):
+            click.echo("\n".join(map(printable, ("", f"{deployment}:", *list_lines(way)))), err=True)
 
 
 def list_lines(way: WayBack) -> Iterator[str]:

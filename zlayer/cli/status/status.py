@@ -1,7 +1,7 @@
 """`zlayer status [DEPLOYMENT]`: shows problems and all services, or one deployment with its replicas."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -36,6 +36,7 @@ from zlayer.model.storage.data_summary import DataSummary
 
 if TYPE_CHECKING:  # slow to import, and not needed in most clusters
     from zlayer.model.job_api import JobDetails
+    from zlayer.model.problems import ProblemView
     from zlayer.model.storage.volume_moves import MoveView
 
 GOOD_STATES = ("ready", "stopped")
@@ -109,11 +110,22 @@ def _print_status(
         else:
             now = ClusterState(node, nodes, states, certificates, _jobs(client), None, _data_summary(client), listed)
             _print_overview(client, now)
+        _print_ways_back(client, listed.problems if listed is not None else ())
     if listed is not None:
         return int(has_error(listed))
     is_node_good = node is None or (node.is_ready and "firewalls" not in node.checks)
     is_good = is_node_good and all(state.deployment.status in GOOD_STATES for state in states)
     return 0 if is_good and all(entry.state not in UNUSABLE_CERTIFICATES for entry in certificates) else 1
+
+
+def _print_ways_back(client: ApiClient, problems: "Sequence[ProblemView]") -> None:
+    """Print to standard error, as `zlayer why` does, how to get the data from before each failed update."""
+    deadline = time.monotonic() + LOGS_S
+    for name in (problem.subject for problem in problems if problem.kind == "deploy"):
+        from zlayer.cli.app.way_back import print_named_way_back  # slow to import, and rarely needed
+
+        if (left_s := deadline - time.monotonic()) > 0:
+            print_named_way_back(client, name, left_s)
 
 
 def _print_worker(raw_node: bytes, node: NodeView, output: str) -> int:
