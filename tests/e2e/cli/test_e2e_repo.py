@@ -134,6 +134,9 @@ def test_pushes_yield_to_a_person(node: Instance, host: SshHost) -> None:
 
     node.zlayer("rollout", "undo", "docs")
     assert (node.get("/"), read_repo(node, "docs")["running"]) == ((200, b"one"), first)
+    assert (read_repo(node, "docs")["state"], list_warnings(node)) == ("held", [])
+    node.zlayer("repo", "deploy", "docs")
+    assert (node.get("/"), read_repo(node, "docs")["state"]) == ((200, b"two"), "up-to-date")
 
     node.zlayer("stop", "docs/web")
     third = site.push({"index.html": "three"})
