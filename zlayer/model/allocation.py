@@ -119,6 +119,7 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
     killed_at: tuple[float, ...] = ()  # the last three times that it was killed, or crashed after it had started
     expected_ports: tuple[int, ...] = ()  # `AllocationView.ports` of the service's newest replica before this one
     unplaced_reason: Reason | None = None  # None: `unplaced` is empty, or of a release up to 0.5.0
+    crashed_at: tuple[float, ...] = ()  # the last three crashes soon after a start, which `killed_at` lacks
 
     @property
     def name(self) -> str:

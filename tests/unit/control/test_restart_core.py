@@ -57,6 +57,21 @@ def test_the_last_three_kills_are_remembered(ended: ExitRecord, started_at: floa
     assert due.allocation.killed_at == ((2.0, 3.0, 100.0) if is_counted else before.killed_at)
 
 
+@pytest.mark.parametrize(
+    ("ended", "is_counted"),
+    [
+        (ExitRecord(code=1, at=100.0, cause="ended"), True),
+        (ExitRecord(code=0, at=100.0, cause="ended"), False),
+        (ExitRecord(code=137, oom_killed=True, at=100.0, cause="ended"), False),  # it is in `killed_at`
+        (ExitRecord(at=100.0, cause="never-started"), False),
+    ],
+)
+def test_a_crash_soon_after_the_start_is_remembered(ended: ExitRecord, is_counted: bool) -> None:
+    due = after(ALLOCATION, msgspec.structs.replace(EXITED, exit=ended, started_at=95.0))
+    assert due is not None
+    assert due.allocation.crashed_at == ((100.0,) if is_counted else ())
+
+
 def test_the_second_restart_waits() -> None:
     due = after(msgspec.structs.replace(ALLOCATION, failures=1))
     assert due is not None

@@ -28,7 +28,6 @@ CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a servic
 KILLS = 3
 KILLS_WITHIN_S = 3600.0
 STABLE_S = 30.0  # a replica that has crashed again and again has to run for so long
-_SIGNAL_CODES = 128  # a higher exit code is this plus the number of the signal that has ended the process
 _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 
@@ -260,19 +259,15 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the services whose present replicas were killed three times in the last hour, and since the last deploy,
     which may have raised their limits. Visitors notice that only if there is no second replica.
 
-    Exits soon after a start are only a warning. It ends with them if the replica has never run properly and no signal
-    has ended it: a database that starts late causes such exits."""
+    Exits soon after a start are only a warning: a database that starts late causes them, too."""
     for name, service in status.services():
         records = status.records.get(service.deployment)
         if records is None:
             continue
         since = max(now - KILLS_WITHIN_S, records.record.updated_at)
-        kills = [
-            (at, view)
-            for view in records.views.get(service.name, ())
-            for at in view.allocation.killed_at
-            if view.allocation.desired != "stopped" and since < at <= now
-        ]
+        views = [view for view in records.views.get(service.name, ()) if view.allocation.desired != "stopped"]
+        kills = [(at, view) for view in views for at in view.allocation.killed_at if since < at <= now]
+        crashes = [(at, view) for view in views for at in view.allocation.crashed_at if since < at <= now]
         if len(kills) >= KILLS:
             cause, fix = explain_exit(max(kills, key=lambda kill: kill[0])[1], records)
             yield Problem(
@@ -286,14 +281,14 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
                 deployment=service.deployment,
                 services=(name,),
             )
-        elif service.status == "ready" and (view := _find_crash_loop(records.views.get(service.name, ()), since, now)):
+        elif service.status == "ready" and (crashed := _describe_crashes(views, [*kills, *crashes], now)):
+            view, how = crashed
             cause, fix = explain_exit(view, records)
-            state = "has just started again" if _is_new(view, now) else "runs again"
             yield Problem(
                 kind="restarts",
                 subject=name,
                 severity="warning",
-                summary=f"{name} has crashed {view.allocation.failures} times in a row, and {state}",
+                summary=f"{name} has crashed {how}",
                 cause=cause,
                 fix=fix,
                 is_silent=True,  # the time between the starts is an outage, which has its own notification
@@ -303,23 +298,21 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
             )
 
 
-def _find_crash_loop(views: Iterable[AllocationView], since: float, now: float) -> AllocationView | None:
-    """Return a replica that keeps crashing, or whose crashes after `since` were more than failed starts. One without a
-    health check is ready between its crashes."""
+def _describe_crashes(
+    views: Iterable[AllocationView], crashes: Sequence[tuple[float, AllocationView]], now: float
+) -> tuple[AllocationView, str] | None:
+    """Return the replica that has crashed last, and how often that happens; None: too rarely. `crashes`: the times of
+    the last hour. A replica without a health check is ready between its crashes."""
     for view in views:
         status = view.status
-        if status is None or status.last_exit is None or view.allocation.desired == "stopped":
+        if status is None or status.last_exit is None:
             continue
-        ended = status.last_exit
-        was_killed = (ended.code or 0) > _SIGNAL_CODES and ended.at > since
-        counts = _is_new(view, now) or was_killed or any(at > since for at in view.allocation.killed_at)
-        if view.allocation.failures >= KILLS and ended.code != 0 and counts:
-            return view
-    return None
-
-
-def _is_new(view: AllocationView, now: float) -> bool:
-    return view.status is not None and now - (view.status.started_at or 0.0) < STABLE_S
+        is_new = now - (status.started_at or 0.0) < STABLE_S
+        if view.allocation.failures >= KILLS and status.last_exit.code != 0 and is_new:
+            return view, f"{view.allocation.failures} times in a row, and has just started again"
+    if len(crashes) < KILLS:
+        return None
+    return max(crashes, key=lambda crash: crash[0])[1], f"at least {KILLS} times in an hour, and runs again"
 
 
 def explain_exit(view: AllocationView, observed: ObservedDeployment) -> tuple[str, str]:

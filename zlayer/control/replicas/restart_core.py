@@ -102,6 +102,8 @@ def next_attempt(
     ended = status.exit
     if ended is None or ended.oom_killed or (not by_machine and ran_s >= _STARTED_S and ended.code != 0):
         updated = msgspec.structs.replace(updated, killed_at=(*allocation.killed_at[-2:], ended_at))
+    elif ended.cause == "ended" and ended.code != 0:
+        updated = msgspec.structs.replace(updated, crashed_at=(*allocation.crashed_at[-2:], ended_at))
     return Restart(updated, why, delay_s)
 
 

@@ -328,19 +328,26 @@ def test_a_replica_that_is_ready_between_its_crashes(failures: int, running_s: i
 
 
 @pytest.mark.parametrize(
-    ("code", "killed_ago_s", "ago_s", "severity"),
-    [(1, 700, 600, "warning"), (137, None, 600, "warning"), (1, None, 600, None), (137, 3800, 3700, None)],
+    ("crashed_ago_s", "killed_ago_s", "severity"),
+    [
+        ((620, 610, 600), (), "warning"),
+        ((3000, 600), (1500,), "warning"),  # not in a row
+        ((610, 600), (), None),
+        ((3700, 610, 600), (), None),
+    ],
 )
-def test_quick_crashes_stay_a_warning_unless_they_were_failed_starts(
-    code: int, killed_ago_s: int | None, ago_s: int, severity: str | None
+def test_every_crash_of_the_last_hour_counts(
+    crashed_ago_s: tuple[int, ...], killed_ago_s: tuple[int, ...], severity: str | None
 ) -> None:
     allocation = Allocation(id=AllocationId("a"), deployment="shop", service="web", replica=1, revision=1, workload="w")
-    ended = ExitRecord(code=code, reason=f"exit code {code}", at=NOW - ago_s)
+    ended = ExitRecord(code=1, reason="exit code 1", at=NOW - 600)
     status = AllocationStatus(
-        id=allocation.id, node=NodeId("n1"), attempt=7, phase="running", started_at=ended.at + 4, last_exit=ended
+        id=allocation.id, node=NodeId("n1"), attempt=4, phase="running", started_at=ended.at + 4, last_exit=ended
     )
-    killed_at = (NOW - killed_ago_s,) if killed_ago_s else ()
-    view = AllocationView(allocation=changed(allocation, attempt=7, failures=6, killed_at=killed_at), status=status)
+    crashed_at, killed_at = (tuple(NOW - age for age in ages_s) for ages_s in (crashed_ago_s, killed_ago_s))
+    view = AllocationView(
+        allocation=changed(allocation, attempt=4, crashed_at=crashed_at, killed_at=killed_at), status=status
+    )
     assert severities(find(WEB, records=records(view))).get("restarts/shop/web") == severity
 
 
