@@ -518,7 +518,7 @@ class CheckRoom(Call[int], frozen=True, kw_only=True):
     work: str  # for messages
     disk_bytes: int = 0
     memory_bytes: int = 0
-    deployments: tuple[str, ...] = ()  # in lower case. If given, killed containers of other deployments do not count
+    deployments: tuple[str, ...] = ()  # in lower case. If given, only the kills in their containers count
 
 
 class WatchRoom(Call[None], frozen=True, kw_only=True):

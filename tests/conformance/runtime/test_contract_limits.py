@@ -23,6 +23,7 @@ async def test_a_child_that_ran_out_of_memory_is_not_the_containers_end(machine,
     ran = await run(runtime, machine.sh(script, memory_bytes=32 * MIB))
     assert "137" in ran.text
     assert (ran.exit.code, ran.exit.oom_killed, ran.exit.reason) == (3, False, "exited with code 3")
+    assert ran.exit.has_oom_kills
 
 
 async def test_swap_does_not_extend_memory(machine, runtime):

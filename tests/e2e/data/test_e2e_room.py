@@ -211,3 +211,24 @@ def test_the_kernel_kills_apps_before_services_with_data(instance: Instance) -> 
     own = max(0, int(Path("/proc/self/oom_score_adj").read_text()))
     assert [int(score.read_text()) for score in scores] == [max(own, 200), own]
     assert int(instance.zlayer("exec", "shop/web", "--", "cat", "/proc/self/oom_score_adj").stdout) == max(own, 200)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["another app", "the copy"])
+def test_a_failed_proof_is_blamed_on_memory_only_after_a_kill_in_its_copy(instance: Instance, victim: str) -> None:
+    """The kernel kills only a child, and its container keeps running."""
+    hog, small = "dd if=/dev/zero of=/dev/null bs=1200M count=1", {"memory": "32Mi"}  # a copy may use 1 GiB
+    instance.start()
+    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    broken = hog if victim == "the copy" else "true"
+    command = {"args": ["sh", "-c", f"if test -e /files/broken; then {broken}; sleep 600; fi; httpd -f -p 8080"]}
+    more = {"volumes": FILES, "resources": small, "update": {"min_healthy_time": "0s", "healthy_deadline": "10s"}}
+    instance.deploy(deployment("shop", web=service("web:v1", command=command, backup={"schedule": "never"}, **more)))
+    instance.zlayer("exec", "--user", "0", "shop/web", "--", "touch", "/files/broken")
+    instance.zlayer("backup", "create", "shop/web")
+    if victim == "another app":
+        loop = {"args": ["sh", "-c", f"httpd -p 8080; while sleep 1; do {hog}; done"]}
+        instance.deploy(deployment("blog", web=service("web:v1", command=loop, resources=small, endpoints=[])))
+    result = instance.zlayer("backup", "verify", "shop/web", check=False)
+    assert result.returncode != 0
+    assert ("it needs more memory" in result.stderr) == (victim == "the copy"), result.stderr

@@ -50,7 +50,7 @@ async def _yielding_on(nodes: Nodes, node: NodeId, need: CheckRoom) -> AsyncIter
                 raise
             raise ConflictError(
                 f"{need.work} was not done: it needs more memory",
-                why=f"the kernel killed a process for lack of memory, and then {exc.summary}",
+                why=f"the kernel killed a process of the copy for lack of memory, and then {exc.summary}",
                 fix="stop a service or a preview for that time, or add memory",
             ) from exc
 

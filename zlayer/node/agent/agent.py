@@ -325,7 +325,7 @@ class Agent:
         return None
 
     def count_oom_kills(self) -> Mapping[str, int]:
-        """Return how often containers were killed for lack of memory, by deployment in lower case."""
+        """Return how many exited containers had lost a process for lack of memory, by deployment in lower case."""
         return self._services.oom_counts
 
     def take_oom_kills(self) -> list[Allocation]:

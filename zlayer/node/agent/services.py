@@ -104,5 +104,6 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}
     # An allocation for each kill for lack of memory that the history has not taken yet
     oom_kills: deque[Allocation] = msgspec.field(default_factory=lambda: deque(maxlen=MAX_UNREAD_KILLS))
-    # The number of such kills since the agent's start, by deployment in lower case
+    # By deployment in lower case: the containers that have exited since the agent's start, and in which the kernel had
+    # killed any process for lack of memory
     oom_counts: Counter[str] = msgspec.field(default_factory=Counter)

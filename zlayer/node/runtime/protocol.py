@@ -129,6 +129,7 @@ class Exit(msgspec.Struct, frozen=True):
     at: float  # Unix seconds
     signal: int | None = None  # derived from the code: a program that exits with 143 itself also appears as SIGTERM
     oom_killed: bool = False
+    has_oom_kills: bool = False  # the kernel has killed any of its processes for lack of memory, also long ago
 
 
 class ContainerState(msgspec.Struct, frozen=True):

@@ -326,6 +326,7 @@ class ReplicaRecord:
         self.is_end_written = False
         if exit_record.oom_killed:
             self._services.oom_kills.append(self.state.assignment.allocation)
+        if container_exit is not None and (container_exit.oom_killed or container_exit.has_oom_kills):
             self._services.oom_counts[self.state.assignment.allocation.deployment.lower()] += 1
         is_fine = was_requested or (exit_record.code == 0 and bool(self.state.assignment.allocation.run))
         is_fine = is_fine or self._is_completed

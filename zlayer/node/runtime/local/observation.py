@@ -65,7 +65,11 @@ def read_exit(bundle: Bundle, record: Record, context: ObservationContext) -> Ex
     if record.boot_id != context.boot_id:
         return Exit(LOST_CODE, "lost: the machine was restarted", context.now)
     written = bundle.exit_code()
-    return None if written is None else _explain(written[0], written[1], bundle, record, context.cgroups)
+    if written is None:
+        return None
+    has_oom_kills = bundle.oom_file.exists() or context.cgroups.oom_kills(bundle.id) > 0
+    explained = _explain(written[0], written[1], bundle, record, has_oom_kills=has_oom_kills)
+    return msgspec.structs.replace(explained, has_oom_kills=has_oom_kills)
 
 
 def find_exit(bundle: Bundle, record: Record, context: ObservationContext) -> Exit | None:
@@ -122,7 +126,7 @@ def _conmon_by_pid_file(bundle: Bundle) -> ProcessRef | None:
     return ref if str(bundle.folder).encode() in arguments and pidfd.start_ticks(ref.pid) == ref.start_ticks else None
 
 
-def _explain(code: int, at: float, bundle: Bundle, record: Record, cgroups: Cgroups) -> Exit:
+def _explain(code: int, at: float, bundle: Bundle, record: Record, *, has_oom_kills: bool) -> Exit:
     lost_because = bundle.lost_because() if code == LOST_CODE else None
     if lost_because is not None:
         return Exit(code, f"lost: {lost_because}", at)
@@ -134,7 +138,7 @@ def _explain(code: int, at: float, bundle: Bundle, record: Record, cgroups: Cgro
         return Exit(code, f"killed: {killed_because}", at, number)
     # One of its processes may have run out of memory long ago. Only an exit by KILL (or a shell's code for it) counts
     # as out of memory.
-    if code == SIGKILL_CODE and (bundle.oom_file.exists() or cgroups.oom_kills(bundle.id) > 0):
+    if code == SIGKILL_CODE and has_oom_kills:
         limit = (
             "the machine's memory" if record.memory_bytes is None else f"limit {format_exact_size(record.memory_bytes)}"
         )
