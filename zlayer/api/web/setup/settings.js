@@ -85,6 +85,12 @@ function removeTarget(live, { name, only_backups }) {
   return button(live, "admin", "Remove", `the target ${name}`, `${name} was removed`, run, ask);
 }
 
+// The server's advice for refused credentials is a command, which this form replaces.
+function adviseInForm(error) {
+  if (error.fix?.startsWith("check the credentials")) error.fix = error.fix.replace(/: `zlayer .*?again/, " above, and test again");
+  throw error;
+}
+
 function addTarget(live) {
   const { values } = targetForm;
   const [name, address] = [values.name.trim(), values.address.trim()];
@@ -94,7 +100,7 @@ function addTarget(live) {
     const describe = (old) => `${name} has the address ${old.address}. The new address and credentials replace the stored ones.`;
     if (!(await mayTake(BACKUP_TARGETS, name, describe))) return;
     const credentials = Object.fromEntries(fields.map(([key]) => [key, values[key]?.trim()]).filter(([, value]) => value));
-    const added = await sendAndWait(path("backup-targets", name), { address, credentials, has_all: values.hasAll }, {}, "PUT");
+    const added = await sendAndWait(path("backup-targets", name), { address, credentials, has_all: values.hasAll }, {}, "PUT").catch(adviseInForm);
     targetForm.reset();
     live.readNow();
     report(`${added.name}: wrote, read and removed a test file`, "good");

@@ -38,6 +38,7 @@ from zlayer.node.agent.data.restic_core import (
     describe_exit,
     find_lost_file,
     find_reason,
+    name_failure,
 )
 from zlayer.node.agent.data.snapshots_core import Snapshot
 from zlayer.node.agent.data.storage_core import escape
@@ -465,7 +466,8 @@ class ResticProcess:
         if _NO_BUCKET.search(self._refusal):
             return DataBackupError(f"restic {self._argv[1]} failed", why=f"{self._refusal} {NO_REPOSITORY}")
         if self._refusal:
-            return BackupTargetError(f"restic {self._argv[1]} failed", why=self._refusal, fix=advise(self._refusal))
+            what = name_failure(self._argv[1], self._refusal)
+            return BackupTargetError(what, why=self._refusal, fix=advise(self._refusal))
         if self._is_stalled and not find_lost_file(printed):  # restic repeats the request for a missing file
             return BackupTargetError(
                 f"restic made no progress for {self._stall_s:g} s and was stopped",

@@ -27,8 +27,17 @@ def describe_exit(command: str, printed: str) -> DataBackupError:
         return DataBackupError("the target no longer has this backup", why=reason, fix=advise(printed))
     is_target = _REFUSED.search(reason) or _UNREACHABLE.search(reason)
     return (BackupTargetError if is_target else DataBackupError)(
-        f"restic {command} failed", why=reason, fix=advise(printed)
+        name_failure(command, reason), why=reason, fix=advise(printed)
     )
+
+
+def name_failure(command: str, reason: str) -> str:
+    """Return what has failed. S3 reports a wrong secret key as a wrong signature, which few users understand."""
+    if "signature we calculated" in reason:
+        return "the target does not accept the secret key"
+    if "Access Key Id" in reason:
+        return "the target does not know the access key"
+    return f"restic {command} failed"
 
 
 def find_lost_file(printed: str) -> str:
