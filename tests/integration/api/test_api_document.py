@@ -162,6 +162,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "POST /api/v1/repos/pasted",
         "GET /api/v1/repos/{repo}",
         "DELETE /api/v1/repos/{repo}",
+        "POST /api/v1/repos/{repo}/disconnect",
         "GET /api/v1/repos/{repo}/files",
         "GET /api/v1/repos/{repo}/output",
         "POST /api/v1/repos/{repo}/runs",

@@ -11,6 +11,7 @@ from zlayer.cli.repo.job.project_files import GivenValues, KeptFiles
 from zlayer.cli.repo.job.terminal import Terminal
 from zlayer.convert import read_env_file
 from zlayer.errors import InvalidError
+from zlayer.model.origins import UNKNOWN, Origins
 from zlayer.model.repos.job import Ask, Output
 
 COMMITTED = 'PASSWORD=changeme\nKEY="a\nPASSWORD=b"\nURL=db://${PASSWORD} # a comment\n'
@@ -43,6 +44,25 @@ def test_a_later_run_hides_the_committed_file_and_waits_if_that_has_changed(fold
     with pytest.raises(NeedsPersonError):
         GivenValues(folder, ".env", None, hidden, "shop")
     assert GivenValues(folder, ".env", "", hidden, "shop").hidden is None
+
+
+def test_names_that_a_given_file_lacks_can_keep_the_values_of_the_server(tmp_path: Path) -> None:
+    recorded = {"GREETING": 'a "$b"\n$${S:c}', "LEVEL": "1", "MODE": "x", "PASSWORD": "${S:shop-pw}", "PART": UNKNOWN}
+    values = GivenValues(tmp_path, ".env", "\ufeffLEVEL=2\nMODE=\nNEW=${GREETING}", None, "shop")
+    values.add(values.find_omitted(Origins(compose_file="compose.yaml", files={".env": dict(recorded)})))
+    with values.present():
+        found = read_env_file((tmp_path / ".env").read_text())
+    greeting = 'a "$b"\n${S:c}'
+    assert found == {"GREETING": greeting, "LEVEL": "2", "MODE": "", "NEW": greeting}
+
+
+def test_an_earlier_value_is_kept_over_a_committed_one_until_that_file_changes(folder: Path) -> None:
+    (folder / ".env").write_text("TAG=1\nMODE=dev")
+    hidden = GivenValues(folder, ".env", "MODE=live", None, "shop").hidden
+    origins = Origins(compose_file="compose.yaml", files={".env": {"TAG": "1", "MODE": "live"}})
+    assert GivenValues(folder, ".env", "NEW=1", hidden, "shop").find_omitted(origins) == {"MODE": "live"}
+    (folder / ".env").write_text("TAG=2\nMODE=dev")
+    assert GivenValues(folder, ".env", "NEW=1", hidden, "shop").find_omitted(origins) == {}
 
 
 def test_a_committed_file_wins_and_written_ones_are_kept(folder: Path) -> None:

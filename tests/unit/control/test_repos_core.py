@@ -8,12 +8,13 @@ from msgspec.structs import replace
 
 from zlayer.control.repos import follow_core, polls_core
 from zlayer.control.repos.follow_core import Deployed, Hold
+from zlayer.control.repos.state_core import judge_repo
 from zlayer.errors import InvalidError
 from zlayer.model.repos import git_core
 from zlayer.model.repos.address_core import check_branch, is_inner_path, parse_address
 from zlayer.model.repos.git_core import GitAccess
 from zlayer.model.repos.job import End
-from zlayer.model.repos.records import RepoRecord, Trouble
+from zlayer.model.repos.records import RepoRecord, Run, Trouble
 
 HEAD = "a" * 40
 REPO = RepoRecord(id="1", name="shop", folder="shop", added_at=0, url="git@h:shop", is_deployed=True, follows=1.0)
@@ -126,3 +127,24 @@ def test_an_interrupted_push_is_repeated_once() -> None:
         if (repo := follow_core.note_head(repo, HEAD, DEPLOYED, now)).is_running:
             repo, starts = follow_core.end_interrupted(repo, repo.run, DEPLOYED, now), starts + 1
     assert starts == 2
+
+
+def test_a_cancelled_push_is_not_repeated_but_the_next_one_is_deployed() -> None:
+    run = Run(number=1, at=5.0, commit=HEAD, is_cancelled=True)
+    ended = follow_core.end_run(replace(REPO, head=HEAD, run=run), run, End(state="declined"), DEPLOYED, 6.0)
+    assert judge_repo(ended, DEPLOYED).state == "waiting"
+    assert not follow_core.note_head(ended, HEAD, DEPLOYED, 7.0).is_running
+    assert follow_core.note_head(ended, "b" * 40, DEPLOYED, 7.0).is_running
+
+
+def test_only_a_pasted_file_is_removed_with_its_deployment() -> None:
+    repo = replace(REPO, is_bound=True, run=Run(number=1, at=5.0, ended_at=6.0))
+    pasted = replace(repo, url="")
+    assert follow_core.find_expiry(pasted, None) == 6.0
+    assert (follow_core.find_expiry(pasted, DEPLOYED), follow_core.find_expiry(repo, None)) == (None, None)
+
+
+def test_a_disconnected_repository_gets_no_push_and_no_warning() -> None:
+    repo = replace(REPO, follows=None, is_disconnected=True)
+    assert not follow_core.note_head(repo, HEAD, DEPLOYED, 7.0).is_running
+    assert (judge_repo(repo, DEPLOYED).state, judge_repo(repo, DEPLOYED).command) == ("not-followed", "")

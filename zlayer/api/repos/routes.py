@@ -79,6 +79,13 @@ class RepoRoutes(Controller):
         await _repos_of(deps).remove(found.id)
         log_write(request, "remove-repo", found.name)
 
+    @post("/{repo:str}/disconnect", status_code=204, responses=problems(404, 409), opt=_ADMIN)
+    async def disconnect_repo(self, repo: FromPath[str], deps: Deps, request: AnyRequest) -> None:
+        """Deploy no more pushes, but keep the key, token and files. An admin's next successful run undoes this."""
+        found = _find_repo(repo, deps, request)
+        await _repos_of(deps).disconnect(found.id)
+        log_write(request, "disconnect-repo", found.name)
+
     @get("/{repo:str}/files", responses=problems(404), opt=_DEPLOYER)
     async def get_files(self, repo: FromPath[str], deps: Deps, request: AnyRequest) -> KeptFiles:
         """Return the files that `ship` has written, and that the repository lacks.
@@ -105,6 +112,9 @@ class RepoRoutes(Controller):
         _check_may_paste(found, request)
         if not found.is_deployed and found.url:  # only an admin decides that pushes are followed
             check_role_of(request, "admin", f"finish the addition of {found.name}")
+        if found.is_disconnected:
+            check_deployment(request, None)
+            check_role_of(request, "admin", f"connect {found.name} again")
         started = await repos.deploy(found.id, data, _describe_caller(request, data.options))
         log_write(request, "deploy-repo", found.name)
         return repos.describe(started)
@@ -122,7 +132,7 @@ class RepoRoutes(Controller):
 
     @post("/{repo:str}/runs/{run:int}/cancel", status_code=204, responses=problems(404, 409), opt=_DEPLOYER)
     async def cancel_run(self, repo: FromPath[str], run: FromPath[int], deps: Deps, request: AnyRequest) -> None:
-        """End the caller's own run. A revision that it has submitted stays."""
+        """End the caller's own run, or that of a push. A revision that it has submitted stays."""
         found = _find_repo(repo, deps, request)
         await _repos_of(deps).cancel(found.id, run, _describe_caller(request))
         log_write(request, "cancel-repo", found.name, run=run)

@@ -75,13 +75,15 @@ def end_run(repo: RepoRecord, run: Run, end: End, deployed: Deployed | None, now
     """Return the record after its `run` has ended."""
     ended = replace(run, state=end.state, ended_at=now, exit_code=end.exit_code, trouble=end.trouble)
     repo = replace(repo, run=replace(ended, question=None, answer=None, waits=""), env_file=None, new_token=None)
+    if end.state == "declined" and run.is_cancelled and run.caller is None:  # else the next poll would repeat the push
+        return replace(repo, attempt=Attempt(commit=run.commit, state="waiting", at=now, trouble=end.trouble))
     if end.state == "declined" or run.switch is not None or (repo.url and not run.commit):
         return repo
     attempt = Attempt(commit=run.commit, state=end.state, at=now, trouble=end.trouble)
     if run.caller is None:
         return replace(repo, attempt=_complete_push(repo, attempt, end))
     if end.state == "succeeded" and deployed is not None:
-        repo = replace(repo, is_deployed=True, follows=deployed.created_at)
+        repo = replace(repo, is_deployed=True, follows=deployed.created_at, is_disconnected=False)
     return replace(repo, attempt=attempt)
 
 
@@ -113,9 +115,13 @@ def is_listed(repo: RepoRecord) -> bool:
 
 
 def find_expiry(repo: RepoRecord, deployed: Deployed | None) -> float | None:
-    """Return when the record of an addition that has deployed nothing is removed; None: it stays."""
-    has_deployed = repo.is_deployed or (repo.is_bound and deployed is not None)
-    if has_deployed or repo.run is None or repo.run.ended_at is None:
+    """Return when the record of an addition that has deployed nothing is removed; None: it stays. A pasted file may
+    contain passwords, so it is removed with its deployment."""
+    if repo.run is None or repo.run.ended_at is None:
+        return None
+    if repo.is_deployed:
+        return repo.run.ended_at if not repo.url and deployed is None else None
+    if repo.is_bound and deployed is not None:
         return None
     return repo.run.ended_at + (KEEP_UNFINISHED_S if is_listed(repo) else KEEP_LOG_S)
 

@@ -83,7 +83,7 @@ class RepoFollower:
             pushes = sum(run.caller is None for run in self._active.values())
             if repo.run.caller is not None or pushes < MAX_PUSH_RUNS:
                 await self._begin_run(repo.id, group)
-        elif not repo.is_deployed:
+        elif not repo.is_deployed or not repo.url:
             await self._remove_if_expired(repo)
 
     def _end_interrupted(self, repo: RepoRecord) -> RepoRecord:

@@ -117,6 +117,7 @@ class Repos:
             is_edit = read_deployed(self._cache, self._tables, repo, self._clock.now()) is not None
             files = {**(repo.files if is_edit else {}), COMPOSE_FILE: request.compose}
             repo = replace(repo, files=files, hosts=request.hosts, server_host=request.server_host)
+            repo = replace(repo, is_deployed=repo.is_deployed and is_edit)  # else it would expire when the run ends
             return self._with_run(repo, RunRequest(options=request.options, env_file=request.env_file), caller)
 
         return await self._store(decide)
@@ -139,11 +140,26 @@ class Repos:
         await self._store(decide)
 
     async def cancel(self, repo_id: str, number: int, caller: Caller) -> None:
-        """End the caller's run. A revision that it has submitted stays. Raises ForbiddenError, ConflictError."""
+        """End the caller's run, or that of a push, which then waits for a person. A revision that the run has submitted
+        stays. Raises ForbiddenError, ConflictError."""
 
         def decide() -> RepoRecord:
-            repo, run = self._find_own_run(repo_id, number, caller)
+            repo, run = self._find_own_run(repo_id, number, caller, allows_push=True)
             return replace(repo, run=replace(run, is_cancelled=True))
+
+        await self._store(decide)
+
+    async def disconnect(self, repo_id: str) -> None:
+        """Deploy no pushes until a person's next run has succeeded. The key, the token and the files stay. Raises
+        ConflictError."""
+
+        def decide() -> RepoRecord:
+            repo = self.find(repo_id)
+            if not repo.url or not repo.is_deployed:
+                raise ConflictError(f"{repo.name} follows no repository")
+            if repo.is_running:
+                raise ConflictError(f"{repo.name} is being deployed", fix="wait for that run, or cancel it")
+            return replace(repo, follows=None, is_disconnected=True, poll_trouble=None, poll_trouble_since=0.0)
 
         await self._store(decide)
 
@@ -198,17 +214,19 @@ class Repos:
             at=self._clock.now(),
             caller=caller,
             options=request.options,
-            checks_push=checks_push or bool(repo.url and not repo.is_deployed),
+            checks_push=checks_push or repo.is_disconnected or bool(repo.url and not repo.is_deployed),
             switch=switch,
         )
         env_file = None if request.env_file is None else self.sealed.seal(repo.id, "env_file", request.env_file)
         return replace(repo, run=run, env_file=env_file)
 
-    def _find_own_run(self, repo_id: str, number: int, caller: Caller) -> tuple[RepoRecord, Run]:
+    def _find_own_run(
+        self, repo_id: str, number: int, caller: Caller, *, allows_push: bool = False
+    ) -> tuple[RepoRecord, Run]:
         repo = self.find(repo_id)
         if repo.run is None or repo.run.number != number or repo.run.is_over:
             raise ConflictError(f"run {number} of {repo.name} has ended", fix=f"zlayer repo logs {repo.name}")
-        if repo.run.caller != caller:
+        if repo.run.caller != caller and not (allows_push and repo.run.caller is None):
             raise ForbiddenError("only the caller who has started a run may answer or cancel it")
         return repo, repo.run
 

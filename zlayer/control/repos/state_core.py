@@ -32,6 +32,8 @@ def judge_repo(repo: RepoRecord, deployed: Deployed | None) -> Verdict:
         return Verdict("new", f"pushes are followed once this has succeeded: {deploy}")
     if deployed is None:
         return Verdict("not-followed", f"{repo.name} is not deployed. To deploy it, and follow it again: {deploy}")
+    if repo.is_disconnected:
+        return Verdict("not-followed", f"an admin has disconnected {repo.name}. To follow it again: {deploy}")
     if not is_followed(repo, deployed):
         cause = "the cluster was restored, or the deployment was made again"
         return Verdict("not-followed", f"pushes to {repo.branch} are not deployed to {repo.name}", cause, deploy)
@@ -69,6 +71,7 @@ def describe_repo(repo: RepoRecord, deployed: Deployed | None) -> RepoView:
         files=tuple(sorted(repo.files)),
         run=describe_run(repo.run) if repo.run is not None else None,
         notice=PUSH_IS_ROOT if repo.url else "",
+        is_disconnected=repo.is_disconnected,
     )
 
 

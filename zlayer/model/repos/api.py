@@ -97,6 +97,7 @@ class RepoView(msgspec.Struct, frozen=True, kw_only=True):
     run: RunView | None = None
     notice: str = ""  # to show before a repository is added
     warnings: tuple[str, ...] = ()  # of an addition: programs that nodes lack
+    is_disconnected: bool = False  # pushes are deployed again after an admin's next run
 
 
 class KeptFiles(msgspec.Struct, frozen=True, kw_only=True):

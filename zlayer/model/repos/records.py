@@ -138,6 +138,7 @@ class RepoRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_deployed: bool = False  # a person's run has succeeded
     # `created_at` of the deployment that pushes go to. None: a person has to run it first, as after a recovery
     follows: float | None = None
+    is_disconnected: bool = False  # an admin has ended the deploys of pushes; `follows` is None then
     head: str = ""
     poll_trouble: Trouble | None = None
     poll_trouble_since: float = 0.0

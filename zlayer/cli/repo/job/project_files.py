@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import os
+import posixpath
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -10,8 +11,10 @@ from zlayer.base.files import decode_text
 from zlayer.base.redact import is_secret_name
 from zlayer.cli.repo.job.errors import NeedsPersonError
 from zlayer.cli.ship.repository import ask_git
-from zlayer.convert.dotenv import read_env_file, with_line_feeds, without_names
+from zlayer.convert.dotenv import read_env_file, with_line_feeds, without_names, write_env_line
 from zlayer.errors import InvalidError
+from zlayer.model.origins import Origins
+from zlayer.model.text_references import fill_in, find_references
 
 _MIN_SECRET_CHARS = 6  # hiding a shorter value would garble the log
 
@@ -56,10 +59,33 @@ class GivenValues:
                 fix=f"zlayer repo deploy {name} --env-file FILE; with an empty file, only the committed one counts",
             )
         values = read_env_file(text or "", source="the given .env")
-        self._names = values.keys()
+        self._names = set(values)
+        self._is_committed_new = hidden != own
         self.hidden = hidden if text is None else own if values else None
         secrets = (value for key, value in values.items() if value and (is_secret_name(key) or "@" in value))
         self._secrets = sorted((one for one in secrets if len(one) >= _MIN_SECRET_CHARS), key=len, reverse=True)
+
+    def find_omitted(self, origins: Origins) -> dict[str, str]:
+        """Return the server's values that a compose project would lose, because the given file lacks their names.
+        `ship` itself keeps secrets, and all values if the file is empty."""
+        name = posixpath.normpath(posixpath.join(posixpath.dirname(origins.compose_file), ".env"))
+        if not self._names or name in origins.tracked:
+            return {}
+        committed = read_env_file(self._committed, source=self._path)
+        # The record does not say which of its values were committed ones, and a new commit may have changed these
+        skipped = self._names.union(committed if self._is_committed_new else ())
+        values = {
+            key: fill_in(template, lambda *_: "")
+            for key, template in origins.files.get(name, {}).items()
+            if template and key not in skipped and not find_references(template)
+        }
+        return {key: value for key, value in values.items() if value != committed.get(key)}
+
+    def add(self, values: Mapping[str, str]) -> None:
+        """Treat these values as given. They come first, because a given one may refer to them."""
+        lines = "".join(write_env_line(name, value) for name, value in values.items())
+        self._text = lines + with_line_feeds(self._text or "")
+        self._names |= values.keys()
 
     def hide(self, line: str) -> str:
         """Return a line of the log without the given secrets, which a build may print."""

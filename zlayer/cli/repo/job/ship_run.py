@@ -17,6 +17,7 @@ from zlayer.cli.repo.job.project_files import GivenValues, KeptFiles
 from zlayer.cli.repo.job.push_check import check_push
 from zlayer.cli.repo.job.review import Review
 from zlayer.cli.repo.job.terminal import Terminal
+from zlayer.cli.ship.deployed import read_deployed
 from zlayer.cli.ship.ship import ship
 from zlayer.cli.ship.values.missing_values import MissingValueError
 from zlayer.client.api_client import ApiError
@@ -92,6 +93,8 @@ class _ShipRun:
             Checkout(order, order.access, self._folder, self._send).fetch()
         self._kept = KeptFiles(self._folder, order.files)
         self._values = GivenValues(self._folder, self._locate_env_file(), order.env_file, order.hidden_env, order.name)
+        if order.env_file is not None and (order.access is None or not order.is_first):
+            self._keep_omitted(self._values)
         context = click.get_current_context()
         own = ship_hooks.ShipHooks(
             is_on_server=True,
@@ -106,6 +109,22 @@ class _ShipRun:
         finally:
             self._written = self._kept.list_written()
             self._leader.send(Keep(files=self._written, hidden_env=self._values.hidden))
+
+    def _keep_omitted(self, values: GivenValues) -> None:
+        """The user of a form has no .env, and types only the new values. A script's file is complete, as for `ship`."""
+        order = self._order
+        is_pasted, can_ask = order.access is None, order.options.can_answer and not order.options.yes
+        if not (is_pasted or can_ask):
+            return
+        deployed = read_deployed(self._leader.api, order.name, "", "")
+        if not deployed.is_running or deployed.origins is None:
+            return
+        omitted = values.find_omitted(deployed.origins)
+        names = ", ".join(omitted)
+        question = f"The given .env lacks {names}. Keep the server's value?"
+        if omitted and (is_pasted or click.confirm(question, default=True, err=True)):
+            values.add(omitted)
+            click.echo(f"keeps     the server's value of {names}; to empty one, write NAME= in .env", err=True)
 
     def _enter(self, folder: Path) -> None:
         """Each run is another sender, so it takes back no value or file that an earlier one has given."""
