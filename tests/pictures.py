@@ -10,6 +10,7 @@ import yaml
 from apps.images.publish import write_layout
 from e2e.api.test_e2e_dashboard import linked, open_page
 from rig.api.browser import browsing
+from rig.api.forms import press
 from rig.data.continuous import Shop
 from rig.instance import ROOT, Instance
 from rig.observability.receivers import WebReceiver
@@ -56,6 +57,7 @@ async def take(node: Instance, link: str) -> None:
         async with browsing(Path(folder)) as browser:
             await browser.resize(*SIZE)
             await open_page(browser, link, "#/")
+            await press(browser, "Charts")
             for _ in range(TRAFFIC_S // 5):
                 write_memory(node)
                 await asyncio.sleep(5)

@@ -23,7 +23,7 @@ async def fill(browser: Browser, form: str, values: dict[str, str]) -> None:
         field = f"{labels}.find(one => one.innerText === {json.dumps(label)})?.control"
         await browser.until(f"!!{field}")
         if await browser.run(f"{field}.tagName === 'SELECT'"):
-            await browser.run(f"{field}.value = {json.dumps(value)}; {field}.dispatchEvent(new Event('input'))")
+            await browser.run(f"({field}).value = {json.dumps(value)}; {field}.dispatchEvent(new Event('input'))")
         else:
             await browser.run(f"{field}.focus(); {field}.select()")
             await browser.call("Input.insertText", text=value)

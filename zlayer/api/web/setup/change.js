@@ -3,17 +3,17 @@
 // A form edits the same file as the editor. The next ship of a project would undo that, so a project gets the lines to
 // commit instead, and a pasted compose file is edited as text.
 
-import { CALLER, isLimited, may } from "./actions.js";
+import { CALLER, confirmed, isLimited, may } from "./actions.js";
 import { reachedHost } from "./address.js";
 import { get, getRevision, now, path, send, sendAndWait } from "./api.js";
 import { deployPlanned, planSection } from "./deploy.js";
 import { h } from "./dom.js";
 import { dnsAdvice } from "./domains.js";
 import { CHANGES, DATABASES, applyChange, composeLines, hostOption, isDatabase, listWebEndpoints, needsPassword, passwordVariable, writeYaml } from "./edits.js";
-import { deployment } from "./feeds.js";
+import { deployment, deploymentVariables } from "./feeds.js";
 import { Form, readDomain } from "./form.js";
 import { command, empty, errorNotice, heading, link, loading } from "./parts.js";
-import { ASKING, repoOf, showRun } from "./run.js";
+import { ASKING, openRuns, repoOf, showRun } from "./run.js";
 
 const TITLES = { domain: "Add a domain", memory: "Change memory", database: "Add a database", compose: "Edit the compose file" };
 const COMPOSE_FILE = "compose.yaml"; // of a pasted file, on the server
@@ -62,7 +62,7 @@ const sourceOf = (name, revision, canPaste) => ({
 });
 
 export function view(live, [name = "", kind], redraw) {
-  const head = heading(TITLES[kind] ?? "Change", link(`deployment/${name}`, name));
+  const head = [heading(TITLES[kind] ?? "Change", link(`deployment/${name}`, name)), openRuns(live, name)];
   const current = deployment(name).key;
   if (live.error(current)) return [head, errorNotice(live.error(current))];
   if (live.isLoading(CALLER.key) || !live.value(current)) return [head, loading()];
@@ -89,7 +89,24 @@ function firstValues(kind, file) {
   const endpoint = listWebEndpoints(file)[0]?.id;
   const clients = listClients(file);
   const service = [endpoint?.split("/")[0], ...clients].find((one) => clients.includes(one)) ?? (kind === "memory" ? Object.keys(file.services)[0] : "");
-  return { endpoint, service, engine: "postgres", name: "db", variable: "DATABASE_URL" };
+  return { endpoint, service, engine: "postgres", ...usualNames("postgres") };
+}
+
+const usualNames = (engine) => (engine === "redis" ? { name: "redis", variable: "REDIS_URL" } : { name: "db", variable: "DATABASE_URL" });
+
+// The names follow the engine, unless the user has changed them.
+function followEngine(engine) {
+  const before = usualNames(form.values.engine);
+  return Object.fromEntries(Object.entries(usualNames(engine)).filter(([key]) => form.values[key] === before[key]));
+}
+
+// Resolves to whether the database's variable is free, or the user gives up its value.
+async function mayOverwrite(name, { service, variable }) {
+  const old = service && (await deploymentVariables(name).read()).find((one) => one.name === variable && one.services.includes(service));
+  if (!old) return true;
+  if (old.source === "stored") throw new Error(`${service} has a stored variable ${variable}. Choose another name, or first remove it under Variables on the page of ${name}.`);
+  const text = `${service} has ${variable} already. With the new value, it uses the new, empty database, and no data is copied. To use both, choose another variable.`;
+  return confirmed({ title: `Replace ${variable}?`, text, button: "Replace" });
 }
 
 const listClients = (file) => Object.keys(file.services).filter((name) => !isDatabase(file.services[name]) && !file.services[name].static);
@@ -115,7 +132,7 @@ const FIELDS = {
     }),
   ],
   database: (file) => [
-    form.field("engine", "Database", { options: Object.fromEntries(Object.entries(DATABASES).map(([key, one]) => [key, one.title])) }),
+    form.field("engine", "Database", { options: Object.fromEntries(Object.entries(DATABASES).map(([key, one]) => [key, one.title])), also: followEngine }),
     form.field("name", "Name", { required: true, pattern: "[a-z][a-z0-9\\-]*", hint: "Of the new service and its volume." }),
     form.field("service", "Connect it to", { options: { "": "no service", ...asOptions(listClients(file)) } }),
     form.values.service && form.field("variable", "Variable", { required: true, pattern: "[A-Za-z_]\\w*", hint: "Gets the database's URL with its password." }),
@@ -130,8 +147,12 @@ function changeForm(live, kind, source) {
     const submit = async () => paste(live, source.repo, { compose: await readPasted(source.repo), hosts: [hostOption(file, values)] }, form);
     return form.view("Show the plan", submit, fields);
   }
+  const isAgreed = async () => kind !== "database" || mayOverwrite(file.deployment, values);
   if (origins) {
-    const showLines = async () => (form.preview = { services: CHANGES[kind](file, values) });
+    const showLines = async () => {
+      const services = CHANGES[kind](file, values);
+      if ((await isAgreed()) && values === form.values) form.preview = { services };
+    };
     return [
       form.view(!preview?.services && "Show the lines", showLines, fields, preview?.services && linesToAdd(kind, source, preview.services)),
       pasted && preview?.services && composeEditor(live, source),
@@ -140,6 +161,7 @@ function changeForm(live, kind, source) {
   const showPlan = async () => {
     const [newest, edits] = await readFile(file.deployment);
     const request = { spec: JSON.stringify(applyChange(newest, CHANGES[kind](newest, values))), source: "file", edits };
+    if (!(await isAgreed())) return;
     const plan = await sendAndWait(path("plan"), request);
     if (values === form.values) form.preview = { request, plan };
   };
@@ -166,7 +188,7 @@ function linesToAdd(kind, { file, origins, repo, pasted }, services) {
       : h("p", null, `This app is deployed from its own files, so their next deploy would undo a change here. Merge these lines into ${target}, and ${next}.`),
     isKept && h("p", null, "Only the server has that file. To get it, type in your clone: ", command(`zlayer repo files ${repo.name}`)),
     h("pre", { id: "lines", tabindex: "0" }, isCompose ? composeLines(kind, file, values) : writeYaml({ services })),
-    isCompose && kind === "database" && needsPassword(values.engine) && h("p", null, `Give ${passwordVariable(values.name)} a long random value in .env, and keep the other values there.`),
+    isCompose && kind === "database" && needsPassword(values.engine) && h("p", null, `Give ${passwordVariable(values.name)} a long random value in .env${pasted ? " below" : ""}.`),
   );
 }
 
@@ -177,7 +199,7 @@ function composeEditor(live, { repo, pasted }) {
     "Show the plan",
     () => paste(live, repo, { compose, env_file: env.trim() ? env : null }, composeForm),
     composeForm.field("compose", COMPOSE_FILE, { required: true, rows: Math.min(40, Math.max(12, pasted.split("\n").length + 4)) }),
-    composeForm.field("env", ".env", { rows: 3, placeholder: "NAME=value", hint: "Optional. If this is empty, the app keeps its values. Otherwise it replaces the whole former .env: list every value." }),
+    composeForm.field("env", ".env", { rows: 3, placeholder: "NAME=value", hint: "Optional: only new and changed values. The others stay. NAME= empties one." }),
   );
 }
 

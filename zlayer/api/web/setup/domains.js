@@ -29,7 +29,7 @@ export function domainSection(live, services) {
   const certificate = (host) => {
     if (!found.some(([, scheme, other]) => other === host && scheme === "https")) return "none: only HTTP";
     const one = live.value(CERTIFICATES.key)?.find(({ name, names }) => [name, ...names].includes(host));
-    return one && [state(one.state), " ", one.message ? prose(one.message) : one.not_after && `expires ${until(one.not_after)}`];
+    return one && [state(one.state), one.message ? [": ", prose(one.message)] : one.not_after && `, expires ${until(one.not_after)}`];
   };
   const columns = [
     { name: "Domain", kind: "short", cell: (host) => host },

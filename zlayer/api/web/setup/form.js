@@ -26,13 +26,14 @@ export class Form {
   }
 
   // `hint` is shown below the field. With `rows`, the field is a text area; with `options` ({value: text}), a list.
-  field(name, label, { hint, options, ...attributes } = {}) {
+  // `also` gets a new value, and returns those of other fields that change with it.
+  field(name, label, { hint, options, also = () => ({}), ...attributes } = {}) {
     const id = `${this.#id}-${name}`;
     const tag = options ? "select" : attributes.rows ? "textarea" : "input";
     const own = {
       id,
       value: this.values[name] ?? "",
-      oninput: (event) => this.#set(name, event.currentTarget.value),
+      oninput: ({ currentTarget: { value } }) => this.#set(name, value, also(value)),
       "aria-describedby": hint && `${id}-hint`,
       autocomplete: "off",
       autocapitalize: "none",
@@ -91,8 +92,8 @@ export class Form {
     }
   }
 
-  #set(name, value) {
-    this.values = { ...this.values, [name]: value }; // a new object, so that a slow request can notice the edit
+  #set(name, value, others = {}) {
+    this.values = { ...this.values, ...others, [name]: value }; // a new object, so that a slow request can notice the edit
     this.preview = null;
     this.redraw();
   }

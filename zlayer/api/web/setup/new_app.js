@@ -7,7 +7,7 @@ import { deployPlanned, planSection } from "./deploy.js";
 import { h } from "./dom.js";
 import { Form, readDomain } from "./form.js";
 import { heading, href, link, loading } from "./parts.js";
-import { ASKING, inspectName, showRun, takesVolumes } from "./run.js";
+import { ASKING, inspectName, openRuns, showRun, takesVolumes } from "./run.js";
 
 const PUSH_IS_ROOT = "Whoever can push to this branch runs commands as root on the builder.";
 const COMMON = { name: "", domain: "" };
@@ -27,7 +27,7 @@ export const title = () => "New app";
 export const feeds = () => [];
 
 export function view(live, [way], redraw) {
-  return [heading("New app"), live.isLoading(CALLER.key) ? loading() : chooser(live, way, redraw)];
+  return [heading("New app"), openRuns(live), live.isLoading(CALLER.key) ? loading() : chooser(live, way, redraw)];
 }
 
 // The ways to make an app, and the form of one. The overview of an empty node shows them, too.
@@ -51,8 +51,8 @@ const commonFields = (form) => [
   }),
 ];
 
-const envField = (form) =>
-  form.field("env", ".env", { rows: 4, placeholder: "NAME=value", hint: "Optional. The server keeps the values that the app needs, and passwords as secrets." });
+const envField = (form, more = "") =>
+  form.field("env", ".env", { rows: 4, placeholder: "NAME=value", hint: `Optional. The server keeps the values that the app needs, and passwords as secrets. ${more}` });
 
 // Resolves to whether the new app may have this name. Throws if a deployment has it.
 async function mayUse(name) {
@@ -98,7 +98,7 @@ function repository(live) {
     isHttps && form.field("token", "Token", { type: "password", autocomplete: "new-password", hint: "Only for a private repository: a token that may read it." }),
     form.field("branch", "Branch", { hint: "Optional. Without one, the repository's default branch." }),
     commonFields(form),
-    envField(form),
+    envField(form, "An app with only a Dockerfile does not get them: after its deploy, a button stores them as its variables."),
     h("p", { class: "notice", key: "root" }, PUSH_IS_ROOT),
   );
 }

@@ -15,6 +15,20 @@ const REPO_LEVELS = { "up-to-date": "good", running: "busy", failed: "wrong", ne
 const PROMPT_END = /\s*(\[[yn]\/[yn]\])?:$/i;
 const KEY_QUESTION = "Press Enter when it is added";
 
+const ENV_HINT = "You are asked about the names that you leave out. An app with only a Dockerfile reads no .env: use Variables below.";
+const UNUSED_ENV = ".env does not set variables of the container"; // as `ship` reports for a Dockerfile
+const WAY_KEY = "zlayer-new-app"; // in sessionStorage: the address of the last run that "New app" has started
+// By a part of a question: what its answers do
+const ANSWERS = {
+  "Trust it?": "Compare the key above with the one that the host publishes.",
+  "Replace the server's value of":
+    "Yes: the secret gets the value that you have given now, and the services that use it restart. No: nothing is deployed. To deploy with the stored value, answer No, and leave that variable out of .env.",
+  "Remove the server's?": "Yes: the app loses that value. No: it keeps the value. The deploy continues either way.",
+  "Keep the server's value?": "Yes: only the values that you have given change. No: the app loses the others. The plan follows either way.",
+};
+
+const nameState = (run) => (run.trouble?.what === "the run was cancelled" ? "cancelled" : run.state);
+
 const answerForm = new Form("answer", { text: "" });
 const pushForm = new Form("push", { env: "" });
 let started = null; // of the run that this tab has started: {id, number, warnings, env, onSuccess}
@@ -32,6 +46,21 @@ export const repoOf = (name) => ({
   },
 });
 
+const REPOS = { key: "repos", every_s: 3, read: () => get(path("repos")) };
+
+// Links to the runs that users have started and left, which block further changes. `name`: only of this app.
+export function openRuns(live, name = "") {
+  live.addFeeds([REPOS]);
+  const isOpen = (one) => one.run?.by && !one.run.ended_at && (!name || one.name.toLowerCase() === name.toLowerCase());
+  const notice = ({ id, name, run }) => {
+    const first = sessionStorage.getItem(WAY_KEY) ?? "";
+    const place = first.startsWith(`${run.number} run/${id}/`) ? first.split(" ")[1] : `run/${id}`;
+    const text = `The deploy of ${name} by ${run.by} ${run.question ? "waits for an answer" : "is running"}. `;
+    return h("p", { class: "notice", key: `run ${id}` }, text, link(place, "Open it"));
+  };
+  return (live.value(REPOS.key) ?? []).filter(isOpen).map(notice);
+}
+
 // Returns the deployment with this name, or null, and the names of its volumes, which outlive it.
 export async function inspectName(name) {
   const [deployment, volumes] = await Promise.all([getIfExists(path("deployments", name)), get(path("volumes"))]);
@@ -47,7 +76,9 @@ export function showRun(live, repo, { way = "", env = "", onSuccess = () => {} }
   started = { id: repo.id, number: repo.run.number, warnings: repo.warnings, env, onSuccess };
   live.readNow();
   answerForm.reset();
-  location.hash = href(["run", repo.id, way].filter(Boolean).join("/"));
+  const place = ["run", repo.id, way].filter(Boolean).join("/");
+  if (way) sessionStorage.setItem(WAY_KEY, `${repo.run.number} ${place}`);
+  location.hash = href(place);
 }
 
 const output = (id, isNew) => ({
@@ -77,21 +108,28 @@ export function view(live, [id = "", way], redraw) {
   if (!found || isEarlier) return [heading("Deploy"), live.error(key) ? errorNotice(live.error(key)) : loading()];
   const { run, repo, text } = found;
   const isOwn = !run.ended_at && run.by === live.value(CALLER.key)?.name && may(live, "deployer");
-  const cancel = () => send("POST", path("repos", id, "runs", run.number, "cancel"));
+  const isPush = !run.ended_at && !run.by;
+  const showsKey = isOwn && run.question?.text.startsWith(KEY_QUESTION);
+  const log = showsKey ? text.replace(repo.deploy_key, "(see below)") : text;
   answerForm.redraw = redraw;
   return [
     heading(
       `Deploy ${repo.name}`,
-      run.question ? state("needs an answer", "warn") : state(run.state, RUN_LEVELS[run.state]),
+      run.question ? state("needs an answer", "warn") : state(nameState(run), RUN_LEVELS[run.state]),
       h("span", { class: "quiet" }, `by ${run.by || "a push"}, ${ago(run.started_at)}`),
     ),
     run.commit && h("p", { key: "commit", class: "text" }, h("code", null, run.commit.slice(0, 7)), " ", run.subject),
     started?.id === id && started.warnings.map((one) => h("p", { class: "notice", key: one }, advice(one))),
     run.waits && h("p", { class: "notice", key: "waits" }, prose(run.waits)),
-    h("pre", { key: "log", class: "output", role: "log", tabindex: "0", "aria-label": "Output", own: (node) => follow(node, text) }),
+    h("pre", { key: "log", class: "output", role: "log", tabindex: "0", "aria-label": "Output", own: (node) => follow(node, log) }),
     run.ended_at ? outcome(live, found, way) : isOwn && run.question && question(live, found, way),
-    isOwn && h("p", { key: "cancel" }, button(live, "deployer", "Cancel", "this run", "The run was cancelled", cancel)),
+    (isOwn || isPush) && h("p", { key: "cancel" }, cancelRun(live, repo, run)),
   ];
+}
+
+function cancelRun(live, repo, run) {
+  const done = run.by ? "The run was cancelled" : "The run was cancelled. This push now waits for a person";
+  return button(live, "deployer", "Cancel", "this run", done, () => send("POST", path("repos", repo.id, "runs", run.number, "cancel")));
 }
 
 // Keeps the end in view, unless the user has scrolled up.
@@ -129,12 +167,12 @@ function question(live, { run, repo, named }, way) {
     null,
     named?.volumes.length > 0 && !named.deployment && h("p", { class: "notice" }, takesVolumes(repo.name, named.volumes)),
     h("h2", null, asked),
-    asked.startsWith("Trust") && h("p", null, "Compare the key above with the one that the host publishes."),
+    Object.entries(ANSWERS).map(([part, text]) => asked.includes(part) && h("p", { key: part }, text)),
     h("div", { class: "controls" }, choice("Yes", "y", "primary"), choice("No", "n")),
   );
 }
 
-function outcome(live, { run, repo }, way) {
+function outcome(live, { run, repo, text }, way) {
   const isGood = run.state === "succeeded";
   const { what, why, fix, code } = run.trouble ?? {};
   const message = why ? `${what}: ${why}` : what;
@@ -146,6 +184,7 @@ function outcome(live, { run, repo }, way) {
   const exists = Boolean(live.value(page.key));
   return [
     what && h("div", { key: "trouble", role: "alert" }, errorNotice({ message, fix })),
+    exists && own.env?.trim() && text.includes(UNUSED_ENV) && unusedEnv(live, repo, own),
     h(
       "p",
       { key: "next", class: "controls" },
@@ -155,6 +194,20 @@ function outcome(live, { run, repo }, way) {
       code === "update-backup" && run.by && button(live, "deployer", "Go on without a backup…", repo.name, "", skipBackup),
     ),
   ];
+}
+
+// `ship` gives the values of .env to no app that has only a Dockerfile, so the page offers what `zlayer env` does.
+function unusedEnv(live, { name }, own) {
+  const store = async () => {
+    const { warnings } = await send("POST", path("deployments", name, "variables"), { dotenv: own.env });
+    Object.assign(own, { env: "", warnings });
+  };
+  return h(
+    "div",
+    { key: "env", class: "notice" },
+    h("p", null, `${name} has not got the values of your .env, because it has only a Dockerfile.`),
+    h("p", { class: "buttons below" }, button(live, "operator", "Store them as variables", `of ${name}`, `${name} restarts with its variables`, store)),
+  );
 }
 
 async function start(live, repo, { env = "", onSuccess }, options = {}) {
@@ -169,19 +222,36 @@ export function repositorySection(live, repo, redraw) {
   if (pushFormOwner !== repo.id) pushForm.reset();
   [pushFormOwner, pushForm.redraw] = [repo.id, redraw];
   const submit = () => start(live, repo, { env: pushForm.values.env }).then(() => pushForm.reset());
-  const values = h("details", { key: "env" }, h("summary", null, "Give new values of .env"), pushForm.field("env", ".env", { rows: 4 }));
-  const stop = { title: `Deploy no more pushes to ${repo.name}?`, text: "The app keeps running. The key, the token and the files that only the server has are deleted.", button: "Disconnect" };
-  const remove = () => send("DELETE", path("repos", repo.id));
-  const lastRun = run && [link(`run/${repo.id}`, `${run.state}, ${ago(run.started_at)}`), run.commit && [" ", h("code", null, run.commit.slice(0, 7)), " ", run.subject]];
+  const values = h("details", { key: "env" }, h("summary", null, "Give new values of .env"), pushForm.field("env", ".env", { rows: 4, hint: ENV_HINT }));
+  const isOff = repo.is_disconnected && repo.state !== "running";
+  const mayStart = isOff ? may(live, "admin") && !isLimited(live) : may(live, "deployer");
+  const lastRun = run && [link(`run/${repo.id}`, `${nameState(run)}, ${ago(run.started_at)}`), run.commit && [" ", h("code", null, run.commit.slice(0, 7)), " ", run.subject]];
   return section(
     "Repository",
     facts([
-      ["Address", [h("code", null, repo.url), " ", h("span", { class: "buttons" }, !isLimited(live) && button(live, "admin", "Disconnect", repo.name, `${repo.name} is no longer followed`, remove, stop))]],
+      ["Address", [h("code", null, repo.url), " ", h("span", { class: "buttons" }, !isLimited(live) && endFollowing(live, repo))]],
       ["Branch", [h("code", null, repo.branch), head && [" at ", h("code", null, head.slice(0, 7))]]],
       ["Running commit", running && h("code", null, running)],
-      ["State", [state(repo.state, REPO_LEVELS[repo.state] ?? "warn"), " ", prose(repo.message.split(". Try: ")[0])]],
+      ["State", isOff ? [state("disconnected", "off"), ": pushes are not deployed"] : [state(repo.state, REPO_LEVELS[repo.state] ?? "warn"), repo.message && ": ", prose(repo.message.split(". Try: ")[0])]],
       ["Last run", lastRun || ""],
     ]),
-    may(live, "deployer") && repo.state !== "running" && pushForm.view(`Show the plan for ${repo.branch}`, submit, values),
+    mayStart && repo.state !== "running" && pushForm.view(isOff ? "Connect again…" : `Show the plan for ${repo.branch}`, submit, values),
   );
+}
+
+// Disconnecting can be undone. Only the second step deletes what the server needs for that.
+function endFollowing(live, { id, name, files, is_disconnected, state }) {
+  if (!is_disconnected && state !== "new") {
+    const ask = { title: `Deploy no more pushes to ${name}?`, text: "The app keeps running, and you can connect it again on this page.", button: "Disconnect" };
+    const run = () => send("POST", path("repos", id, "disconnect")).finally(() => live.readNow());
+    return button(live, "admin", "Disconnect", name, `${name} gets no more pushes`, run, ask);
+  }
+  const ask = {
+    title: `Forget the repository of ${name}?`,
+    text: "The app keeps running. The deploy key and the token are deleted, and this page cannot connect the repository again.",
+    details: files.length > 0 && h("p", { class: "notice wrong" }, `Only the server has ${files.join(", ")}. To save that first, type in your clone: `, command(`zlayer repo files ${name}`)),
+    button: "Forget",
+  };
+  const run = () => send("DELETE", path("repos", id)).finally(() => live.readNow());
+  return button(live, "admin", "Forget", `the repository of ${name}`, `${name} has no repository now`, run, ask);
 }

@@ -1,6 +1,6 @@
-// What fills the disks: volumes and images. Removes unused images, and the volumes of removed apps.
+// What fills the disks: volumes and images. Removes unused images, and the volumes and secrets of removed apps.
 
-import { CALLER, askFirst, isLimited, perform } from "./actions.js";
+import { CALLER, askFirst, button, isLimited, perform } from "./actions.js";
 import { get, getIfExists, path, send, sendAndWait } from "./api.js";
 import { h } from "./dom.js";
 import { DEPLOYMENTS, NODE, NODES } from "./feeds.js";
@@ -11,6 +11,8 @@ import { breakable, empty, errorNotice, facts, heading, link, loading, section, 
 // A node walks through all files to measure a volume
 const VOLUME_SIZES = { key: "volume sizes", every_s: 60, read: () => get(path("volumes"), { usage: true }) };
 const IMAGES = { key: "images", every_s: 30, read: () => get(path("images")) };
+const SECRETS = { key: "secrets", every_s: 10, read: () => get(path("secrets")) };
+const JOB_IMAGE = /^oci:.*\/repo-image:/;
 
 export const title = () => "Storage";
 export const feeds = () => [VOLUME_SIZES, DEPLOYMENTS];
@@ -18,14 +20,41 @@ export const feeds = () => [VOLUME_SIZES, DEPLOYMENTS];
 export function view(live) {
   if (live.isLoading(CALLER.key)) return [heading("Storage"), loading()];
   const hasNodes = !isLimited(live);
-  if (hasNodes) live.addFeeds([NODES, IMAGES]);
+  if (hasNodes) live.addFeeds([NODES, IMAGES, SECRETS]);
   const disk = ({ name, usage }) => [name, used(usage?.disk_bytes, usage?.disk_total_bytes, bytes)];
   return [
     heading("Storage"),
     hasNodes && section("Disks", live.value(NODES.key) ? facts(live.value(NODES.key).map(disk)) : loading()),
     section("Volumes", volumes(live)),
-    hasNodes && section(`Images on ${live.value(NODE.key)?.node ?? "this node"}`, images(live)),
+    hasNodes && leftSecrets(live),
+    hasNodes && section(`Images on ${live.value(NODE.key)?.node ?? "this node"}`, otherImages(live), images(live)),
   ];
+}
+
+function otherImages(live) {
+  const others = (live.value(NODES.key) ?? []).map((one) => one.name).filter((name) => name !== live.value(NODE.key)?.node);
+  const rest = others.length > 0 ? ` Those on ${others.join(", ")} are not listed or removed here: each node trims its unused images every hour.` : "";
+  return h("p", { class: "quiet lead", key: "scope" }, `These are only the images of the node that serves this page.${rest}`);
+}
+
+// Secrets outlive their app, because the databases in its volumes and backups open only with them.
+function leftSecrets(live) {
+  const [secrets, deployments] = [live.value(SECRETS.key), live.value(DEPLOYMENTS.key)];
+  if (!secrets || !deployments) return null;
+  const present = new Set(deployments.map(({ deployment }) => deployment.name.toLowerCase()));
+  const isAbsent = (app) => app !== "*" && !present.has(app) && !present.has(app.replace(/-preview$/, ""));
+  const left = secrets.filter((one) => !one.used_by.length && one.may_use.length > 0 && one.may_use.every(isAbsent));
+  const remove = ({ name, may_use }) => {
+    const text = `No deployed app uses it. If it is the password of a database in a volume or backup of ${may_use.join(", ")}, a new app cannot open that data without it.`;
+    const run = () => send("DELETE", path("secrets", ...name.split("/"))).finally(() => live.readNow());
+    return button(live, "operator", "Remove", `the secret ${name}`, `${name} was removed`, run, { title: `Remove the secret ${name}?`, text, button: "Remove" });
+  };
+  const columns = [
+    { name: "Secret", cell: (one) => breakable(one.name) },
+    { name: "Belongs to", cell: (one) => one.may_use.join(", ") },
+    { name: "Actions", kind: "buttons", cell: remove },
+  ];
+  return left.length > 0 && section("Secrets of apps that are not deployed", table("Secrets", columns, left, (one) => one.name));
 }
 
 const sizeOf = (volume) => volume.use?.used_bytes;
@@ -86,7 +115,7 @@ function images(live) {
   if (!found) return live.error(IMAGES.key) ? errorNotice(live.error(IMAGES.key)) : loading();
   if (!found.length) return empty("No images are stored.");
   const columns = [
-    { name: "Image", kind: "prose", cell: (one) => h("code", null, one.name) },
+    { name: "Image", kind: "prose", cell: (one) => (JOB_IMAGE.test(one.name) ? "zlayer's own, for deploys on the server" : h("code", null, one.name)) },
     { name: "Compressed", kind: "number", cell: (one) => bytes(one.size_bytes) },
     { name: "Used", kind: "number", cell: (one) => (one.in_use ? "now" : ago(one.used_at)) },
   ];

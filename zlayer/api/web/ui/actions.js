@@ -240,15 +240,18 @@ export function decide(live, name, service) {
   ];
 }
 
-export function remove(live, deployment) {
+// `isPasted`: the app was made from a pasted compose file; undefined: the caller does not know.
+export function remove(live, deployment, isPasted) {
   const { name, revision, services, branch } = deployment;
   const run = async () => {
     await send("DELETE", path("deployments", name), undefined, { "If-Match": `"${revision}"` });
     if (location.hash.split("/")[2] === name) location.hash = "#/"; // its pages no longer exist
   };
-  const text = `This deletes ${services.join(", ")}. ${branch ? "Its volumes are deleted, too." : "Its volumes stay until you remove them under Storage."}`;
+  const text = `This deletes ${services.join(", ")}. ${branch ? "Its volumes are deleted, too." : "Its volumes and secrets stay until you remove them under Storage."}`;
   const field = { label: `Type ${name} to confirm`, type: "text", pattern: name };
-  const ask = { title: `Delete ${name}?`, text, field, button: "Delete" };
+  const pasted = isPasted ? "Its pasted compose file is deleted, too." : "If it was made from a pasted compose file, that file is deleted, too.";
+  const details = !branch && isPasted !== false && h("p", null, pasted);
+  const ask = { title: `Delete ${name}?`, text, details, field, button: "Delete" };
   return button(live, "operator", "Delete", name, `${name} is being deleted`, run, ask);
 }
 

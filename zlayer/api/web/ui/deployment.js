@@ -10,7 +10,7 @@ import { DEPLOYMENTS, PROBLEMS, deployment, events, revisions } from "./feeds.js
 import { ago } from "./format.js";
 import { addresses, empty, errorNotice, heading, link, loading, prose, section, state, table } from "./parts.js";
 import { lastLine, problemList } from "./problems.js";
-import { repoOf, repositorySection } from "./run.js";
+import { openRuns, repoOf, repositorySection } from "./run.js";
 import { deploymentState, serviceState } from "./states.js";
 import { eventList } from "./timeline.js";
 import { variableSection } from "./variables.js";
@@ -41,9 +41,10 @@ export function view(live, [name], redraw) {
         { class: "buttons", key: "buttons" },
         canRollBack(found.deployment) && rollBack(live, name),
         may(live, "deployer") && !isPreview(found) && link(`deploy/${name}`, "Deploy…"),
-        remove(live, found.deployment),
+        remove(live, found.deployment, repo?.url === ""),
       ),
     ),
+    openRuns(live, name),
     failure(live, found.deployment, repo),
     warnings.map((text) => h("p", { class: "notice", key: text }, prose(text))),
     problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),

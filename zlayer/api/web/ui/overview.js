@@ -1,4 +1,4 @@
-// The overview: errors and apps first. Warnings are folded, and charts follow the apps.
+// The overview: errors and apps first. Warnings and charts are folded.
 
 import { canRollBack, may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { charts, lines } from "./charts.js";
@@ -10,6 +10,7 @@ import { ago, count, latency, rate, time, until } from "./format.js";
 import { chooser } from "./new_app.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
 import { problemList, solvedOutages } from "./problems.js";
+import { openRuns } from "./run.js";
 import { deploymentState, serviceState, worstLevel } from "./states.js";
 
 export const title = () => "Services";
@@ -17,7 +18,7 @@ export const feeds = () => [NODE, DEPLOYMENTS, PROBLEMS, TRAFFIC, NODES, JOBS, C
 
 const MIN_FILTERED_SERVICES = 12; // the page has a filter only if there are more services
 const UNKNOWN = { message: "The list of problems cannot be read. Retrying…" };
-const IS_WIDE = matchMedia("(min-width: 48.01rem)").matches;
+let showsCharts = false;
 let filterText = "";
 
 export function view(live, _, redraw) {
@@ -33,15 +34,22 @@ export function view(live, _, redraw) {
     list ? headline(found, deployments, live.lostAt) : [heading("Services"), errorNotice(refusal ?? UNKNOWN)],
     problemList(live, [...found, ...problems.filter(isNews)], { foldsWarnings: true }),
     solvedOutages(live),
+    openRuns(live),
     deployments.length
       ? section("Services", services(live, deployments, known, redraw))
       : section("Deploy your first app", may(live, "deployer") ? chooser(live, "", redraw) : empty("Nothing is deployed yet.")),
-    deployments.length > 0 && !live.error("traffic") && fold("Charts", allCharts(live, deployments, redraw)),
+    deployments.length > 0 && !live.error("traffic") && foldedCharts(live, deployments, redraw),
   ];
 }
 
-// On a phone, the charts are several screens long.
-const fold = (text, content) => h("details", { key: text, class: "fold", open: IS_WIDE }, h("summary", null, text), content);
+// Their history is read only while they are open. They stay open while the user visits other pages.
+function foldedCharts(live, deployments, redraw) {
+  const ontoggle = (event) => {
+    showsCharts = event.currentTarget.open;
+    redraw();
+  };
+  return h("details", { key: "charts", class: "fold", open: showsCharts, ontoggle }, h("summary", null, "Charts"), showsCharts && allCharts(live, deployments, redraw));
+}
 
 function headline(found, deployments, lostAt) {
   const bad = found.filter((one) => one.kind !== "change").length;
