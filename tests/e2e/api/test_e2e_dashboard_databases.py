@@ -110,6 +110,7 @@ async def test_six_kills_of_a_database_stay_on_the_first_page(node: Instance, tm
             await open_page(browser, link, "#/")
             await see(browser, "shop/db has crashed at least 3 times in an hour, and runs again", within_s=RUN_S)
             await browser.until(r"/\d outages? in the last day/.test(document.body.innerText)", 60)
+            await browser.until(r"/(\d) problems.*\1 warnings.*db\s+has crashed\s/s.test(document.body.innerText)")
             await look(browser, "crashed")
             assert await browser.run("document.querySelector('.card').getBoundingClientRect().bottom < innerHeight")
             await unfold_warnings(browser)

@@ -31,7 +31,7 @@ async def test_the_volume_of_a_removed_app_is_removed_after_its_name_is_typed(no
             assert await browser.run("document.querySelector('.card').getBoundingClientRect().bottom < 500")
             await look(browser, "overview")
             await browser.open(await browser.run("location.href.replace('#', '?wide#')"))
-            await see(browser, "Charts")
+            await browser.until("location.search === '?wide' && document.body?.innerText.includes('Charts')")
             assert await browser.run("document.querySelector('details[open], .plot') === null")
             await press(browser, "Charts")
             await browser.until("!!document.querySelector('.plot')")

@@ -103,6 +103,7 @@ export const feeds = ([id = "", way]) => [output(id, Boolean(way))];
 
 export function view(live, [id = "", way], redraw) {
   const { key } = output(id, Boolean(way));
+  live.dropFeed(REPOS.key); // else the next page would briefly show an earlier state of this run
   const found = live.value(key);
   const isEarlier = started?.id === id && found?.run.number < started.number;
   if (!found || isEarlier) return [heading("Deploy"), live.error(key) ? errorNotice(live.error(key)) : loading()];

@@ -38,7 +38,7 @@ export function problemList(live, all, { foldsWarnings = false } = {}) {
   if (foldsWarnings) {
     const isUrgent = (one) => one.severity === "error" || one.kind === "change";
     const [urgent, rest] = [problems.filter(isUrgent), problems.filter((one) => !isUrgent(one))];
-    const warnings = rest.filter((one) => one.severity === "warning").length;
+    const warnings = rest.flatMap((one) => [one, ...one.effects]).filter((one) => one.severity === "warning").length;
     const label = warnings ? state(count(warnings, "warning"), "warn") : state(count(rest.length, "notice"), "off");
     const summary = h("summary", null, label, " ", rest.map((one) => one.summary.replaceAll("`", "")).join("; "));
     const folded = rest.length > 0 && h("details", { key: "warnings", class: "fold" }, summary, list(rest, rest.length > MAX_SHOWN));

@@ -52,7 +52,8 @@ export function serviceState(service, list) {
   const problem = list?.problems.find((one) => one.kind in WORDS && one.services.includes(id));
   if (!problem) return [service.in_maintenance ? "maintenance" : service.is_asleep ? "asleep" : service.status];
   const isCrashing = service.rtype === "service" && service.instances.some((one) => !one.is_ready && one.restarts > 0);
-  return [isCrashing ? "crashing" : WORDS[problem.kind], problemLevel(problem)];
+  const isOver = problem.kind === "restarts" && problem.severity === "warning"; // that warning stays for an hour
+  return [isCrashing ? "crashing" : isOver ? "has crashed" : WORDS[problem.kind], problemLevel(problem)];
 }
 
 // Returns [word, level] of a deployment: one with an error is neither "ready" nor only "deploying".
