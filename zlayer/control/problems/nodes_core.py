@@ -115,8 +115,7 @@ def _advise_on_disk(node: str, machine: MachineUsage | None, status: ClusterStat
     services = [name for name in large if "/" in name]
     if app := next((name for name in services if not _is_database(status, name)), ""):
         return f"delete files of {app}; `zlayer restart {app}` deletes those outside its volumes"
-    lacks_inodes = machine is not None and machine.inode_percent > machine.disk_percent
-    if lacks_inodes and (not large or large[0] == OTHER_FILES):
+    if machine is not None and _lacks_inodes(machine) and (not large or large[0] == OTHER_FILES):
         return f"on {node}, find the folders with the most files: du --inodes -x / | sort -n | tail"
     if services and services[0] == large[0]:
         return f"enlarge the disk, or remove data with the client of {services[0]}: zlayer db shell {services[0]}"
@@ -133,8 +132,13 @@ def _is_database(status: ClusterStatus, name: str) -> bool:
     )
 
 
+def _lacks_inodes(machine: MachineUsage) -> bool:
+    """A write can fail before the next measurement, so both shares may still be low."""
+    return machine.inode_percent > machine.disk_percent and machine.inode_percent >= DISK_GOOD_PERCENT
+
+
 def _describe_disk(node: str, machine: MachineUsage | None, *, is_full: bool) -> str:
-    if machine is not None and machine.inode_percent > machine.disk_percent:
+    if machine is not None and _lacks_inodes(machine):
         return f"the disk of {node} has used {machine.inode_percent} % of its inodes"
     return f"the disk of {node} is " + ("full" if is_full or machine is None else f"{machine.disk_percent} % full")
 
