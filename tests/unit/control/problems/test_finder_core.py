@@ -440,6 +440,12 @@ def database_records() -> dict[str, ObservedDeployment]:
     return {"shop": changed(observed, record=changed(observed.record, spec=spec))}
 
 
+def test_a_disk_that_ran_full_since_its_measurement_is_not_blamed_on_inodes() -> None:
+    machine = MachineUsage(memory_bytes=0, disk_bytes=5, disk_total_bytes=100, inode_percent=10)
+    problem = find(SERVING, **reported(machine=machine, full_disk="no space left")).problems["disk/db1"]
+    assert problem.summary == "the disk of db1 is full"
+
+
 def test_exhausted_inodes_are_explained_by_numbers_of_files() -> None:
     users = {"disk_users": (("other files", 2**20), ("shop/db", 2**30)), "disk_files": (950_000, 1_200)}
     machine = MachineUsage(memory_bytes=0, disk_bytes=10, disk_total_bytes=100, inode_percent=100, **users)
