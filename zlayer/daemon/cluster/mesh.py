@@ -43,7 +43,8 @@ class NodeMesh:
         self._is_applied = asyncio.Event()
         self._awaited: tuple[MeshPeer, ...] = ()  # the peers that report
         self._has_orders = asyncio.Event()
-        self.is_arriving = (paths.enrolment.exists() or paths.mesh_state.exists()) and not mesh.has_link
+        # Only files that survive a reboot count. The first server has no enrolment, but a key since it opened its link
+        self.is_arriving = (paths.enrolment.exists() or paths.mesh_key.exists()) and not mesh.has_link
         self.close = mesh.close
         self.measure = mesh.measure
         self.wait_for_endpoints = mesh.wait_for_endpoints
