@@ -19,6 +19,7 @@ from zlayer.base.spare_space import SpareSpace
 from zlayer.config import Config
 from zlayer.daemon.cluster.mesh import NodeMesh
 from zlayer.daemon.heap import tidy_memory
+from zlayer.daemon.hung_replicas import HungReplicas
 from zlayer.daemon.log_export import LogExport
 from zlayer.daemon.public_host import PublicHost
 from zlayer.daemon.request_results import RequestResults
@@ -80,6 +81,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     reloading: SettingsReloader
     public_host: PublicHost
     results: RequestResults
+    hung: HungReplicas
     history: HistoryRecorder
 
 
@@ -130,9 +132,10 @@ def build_node(
     log_export = LogExport(config.traces, paths, record.name, clock)
 
     results = RequestResults(dataplane, clock, config.notices)
+    hung = HungReplicas(dataplane, clock, config.notices)
 
     def note_orders(orders: NodeOrders) -> None:
-        results.assignments = orders.assignments
+        results.assignments = hung.assignments = orders.assignments
         log_export.assignments = orders.assignments
         history.note_orders(orders)
         mesh.note(orders)
@@ -203,6 +206,7 @@ def build_node(
         reloading=reloading,
         public_host=PublicHost(config),
         results=results,
+        hung=hung,
         history=history,
     )
 
@@ -292,6 +296,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         **node.log_export.loops(),
         "history": node.history.turn,
         "results of requests": node.results.turn,
+        "hung replicas": node.hung.turn,
         "neighbours": node.mesh.follow,
         "spare space": lambda: _take_spare_space(node),
         "mesh": node.mesh.repair,

@@ -9,7 +9,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.deployment import Placement, Service
 from zlayer.model.edge.cache import AskedPurge
-from zlayer.model.edge.results import FailingEndpoint, FailingPath, TurnedAway
+from zlayer.model.edge.results import FailingEndpoint, FailingPath, HungReplica, TurnedAway
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import Editions
@@ -162,6 +162,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     is_disk_suspect: bool = False  # the last test write has failed or is late, or the disk has failed
     is_disk_recovering: bool = False  # the disk has failed, but the last test write has succeeded
     turned_away: tuple[TurnedAway, ...] = ()
+    hung: tuple[HungReplica, ...] = ()
 
     @property
     def shown(self) -> str:

@@ -161,6 +161,15 @@ def web_hangs(shop: Shop) -> Story:
     shop.set_mode("web", "ok")
 
 
+def one_of_two_replicas_hangs(shop: Shop) -> Story:
+    shop.services["web"]["scale"] = {"mode": "fixed", "replicas": 2}
+    shop.deploy()
+    shop.wait_for_answers(12)
+    shop.set_mode("web", "hang")
+    cause = r"shop/web/\d hangs"
+    shop.type_advice((yield Expected("shop/web", cause, cause, is_warning=True)))
+
+
 def web_crashes_at_its_start(shop: Shop) -> Story:
     shop.set_mode("web", "break")
     yield Expected("shop/web", "exited with code 1", "shop/web was down from", log="TypeError: the setting PORT")
@@ -296,6 +305,7 @@ OTHERS: tuple[Incident, ...] = (
     the_api_answers_with_errors,
     the_api_is_not_restarted,
     web_hangs,
+    one_of_two_replicas_hangs,
     web_crashes_at_its_start,
     a_rate_limit_refuses_visitors,
     a_deploy_removes_the_host,

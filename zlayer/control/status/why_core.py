@@ -19,6 +19,7 @@ from zlayer.control.diagnosis.service_core import (
     REPLICA_STEPS,
     advise_on_roll_back,
     check_revision,
+    conditions_of,
     find_furthest,
     list_conditions,
     list_shown,
@@ -30,6 +31,7 @@ from zlayer.control.status.why_replica_core import fact_of, name_of, replica_fac
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import CertificateView, ServiceDetails
 from zlayer.model.diagnosis.advice_core import is_progress
+from zlayer.model.diagnosis.problem_kinds import HUNG_REPLICA
 from zlayer.model.ids import AllocationId
 from zlayer.model.jobs import has_runs
 from zlayer.model.problems import ProblemView
@@ -78,6 +80,7 @@ def explain_replica(evidence: Evidence, service: str, replica: int) -> WhyView |
         return None
     name = name_of(view)
     facts = [_declaration_fact(evidence, service), *replica_facts(view, evidence.survey)]
+    facts = with_problems(facts, name.rpartition("/")[0], _find_hangs(evidence, view), None)
     return _with_log(
         _make_view(name, _with_needs(evidence, service, facts), f"{name} is ready: it gets requests"),
         view,
@@ -112,12 +115,25 @@ def _service_facts(evidence: Evidence, details: ServiceDetails, found: Sequence[
     if scale is not None and not (scale.wanted or scale.wakes_to):
         return
     views = list_shown(evidence.observed, details.name)
-    if (view := find_furthest(survey, views)) is not None:
+    if (view := _choose_replica(evidence, views)) is not None:
         yield _replicas_fact(details)
         yield from replica_facts(view, survey)
     yield from (fact for fact in found if fact.name in _AFTER_REPLICAS)
     yield from _endpoint_facts(evidence, details)
     yield from _timeout_facts(evidence, views)
+
+
+def _choose_replica(evidence: Evidence, views: Sequence[AllocationView]) -> AllocationView | None:
+    """Return the replica to show: the one that is furthest from serving, or a hung one if all of them serve."""
+    furthest = find_furthest(evidence.survey, views)
+    if furthest is None or any(one.severity != "note" for one in conditions_of(evidence.survey, furthest)):
+        return furthest
+    return next((view for view in views if _find_hangs(evidence, view)), furthest)
+
+
+def _find_hangs(evidence: Evidence, view: AllocationView) -> list[ProblemView]:
+    name = name_of(view).lower()
+    return [one for one in evidence.problems if one.kind == HUNG_REPLICA and one.subject.lower() == name]
 
 
 def _with_progress(facts: list[WhyFact], details: ServiceDetails) -> list[WhyFact]:
@@ -152,7 +168,7 @@ def _with_telling_log(evidence: Evidence, service: str, view: WhyView) -> WhyVie
     if has_runs(observed.record.spec.services[service]):
         runs = observed.runs.get(service, ())
         return msgspec.structs.replace(view, log_of=f"{observed.place(service).service}/{runs[-1].run}" if runs else "")
-    replica = find_furthest(evidence.survey, list_shown(observed, service))
+    replica = _choose_replica(evidence, list_shown(observed, service))
     return view if replica is None or observed.record.deleting else _with_log(view, replica, evidence.survey)
 
 

@@ -10,7 +10,7 @@ from zlayer.base.units import format_duration
 from zlayer.control.diagnosis.observed_core import Survey
 from zlayer.control.diagnosis.service_core import REPLICA_STEPS, conditions_of, spec_of
 from zlayer.model.allocation import AllocationView
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Health, HttpCheck, Service, TcpCheck
 from zlayer.model.diagnosis.advice_core import kind_of
 from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.records import Decision
@@ -64,10 +64,21 @@ def _describe_passed(step: str, view: AllocationView, service: Service, survey: 
     texts = {
         "start": pulled.message if pulled is not None else service.image.name,
         "process": f"runs{survey.age(' for {}', status.started_at or survey.now)}",
-        "health": status.message or "healthy",
+        "health": _describe_health(status.message, service.health),
         "routing": f"has got requests{survey.age(' for {}', status.healthy_since or survey.now)}",
     }
     return texts.get(step, "")
+
+
+def _describe_health(message: str, health: Health) -> str:
+    """Return what a healthy replica passes now. `message` may be the result of `health.first_request`, which the node
+    does not repeat."""
+    is_checked_by_request = isinstance(health.check, HttpCheck) and not health.first_request
+    if is_checked_by_request or not message.startswith("GET "):
+        return message or "healthy"
+    check = health.check
+    present = f"port {check.port} accepts connections" if isinstance(check, TcpCheck) else "its check passes"
+    return f"{present}; an earlier {message}, and is not repeated"
 
 
 def _start_duration(view: AllocationView, survey: Survey) -> Iterator[WhyFact]:

@@ -221,6 +221,7 @@ KINDS: Mapping[str, Kind] = {
     "requests-fail": Kind("requests", "wrong", "zlayer logs {p.service}", may_follow=True),
     "too-many-requests": Kind("requests", "wrong", "zlayer scale {p.service} {p.count}", may_follow=True),
     "blocked-by-run": Kind("requests", "wrong", "if that run locks the database: zlayer job cancel {p.subject}"),
+    "hung-replica": Kind("answers", "note", "zlayer restart {p.service} --same-image; {p.other}"),
     "path-broken": Kind("path", "note", "zlayer rollout undo {p.deployment} --to {p.count}", may_follow=True),
     "slow-path": Kind(
         "path", "note", "to see where the time goes: zlayer proxy slow --endpoint {p.service}", may_follow=True

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 import msgspec
 
 FAILING_PATH = "failing-path"
+HUNG_REPLICA = "hung-replica"
 SLOW_PATH = "slow-path"
 RATE_LIMIT = "rate-limit"
 REMOVED_HOST = "removed-host"
@@ -72,6 +73,14 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
         has_good=True,
         outage="{} was down for most requests",
         may_be_effect=True,
+    ),
+    HUNG_REPLICA: ProblemRow(
+        "{} no longer hangs",
+        absent="service_absent_s",
+        outage="{} did not answer",
+        fact="answers",
+        is_interruption=True,
+        is_seen_by_visitors=True,
     ),
     # The delay outlasts the seconds in which a lost database still counts as ready
     "path": ProblemRow(

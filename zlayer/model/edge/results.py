@@ -1,6 +1,8 @@
-"""What a node reports about endpoints whose requests fail."""
+"""What a node reports about endpoints and replicas whose requests fail."""
 
 import msgspec
+
+from zlayer.model.ids import AllocationId
 
 
 class FailingEndpoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,3 +41,14 @@ class TurnedAway(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     count: int = 0  # the refused clients; the recent requests for the host; the abandoned requests
     total: int = 0  # all clients; the requests before the host was removed; all recent requests for the path
     wait_s: float = 0.0  # how long the last client waited for the path
+
+
+class HungReplica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A replica that has given a node's requests no good answer for a minute, while another replica answers."""
+
+    allocation: AllocationId
+    port: int
+    since: float  # Unix seconds
+    errors: int = 0  # requests since then with a status 5xx
+    unanswered: int = 0  # the visitor gave up, or the proxy's timeout ended the request
+    failed_path: str = ""  # at which the node's own requests fail too; empty: they do not

@@ -15,7 +15,7 @@ from zlayer.base.disk_space import describe_full_disk
 from zlayer.config import LoopLimits
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.edge.cache import MAX_PURGES, AskedPurge
-from zlayer.model.edge.results import FailingEndpoint, FailingPath, TurnedAway
+from zlayer.model.edge.results import FailingEndpoint, FailingPath, HungReplica, TurnedAway
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats
@@ -132,6 +132,7 @@ class StatsReporter:
         self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
         self.read_failing_paths: Callable[[], tuple[FailingPath, ...]] = tuple
         self.read_turned_away: Callable[[], tuple[TurnedAway, ...]] = tuple
+        self.read_hung: Callable[[], tuple[HungReplica, ...]] = tuple
         self.latest_usage = self._usage.latest
 
     def note(self, status: AllocationStatus) -> None:
@@ -219,6 +220,7 @@ class StatsReporter:
             failing=self.read_failing(),
             failing_paths=self.read_failing_paths(),
             turned_away=self.read_turned_away(),
+            hung=self.read_hung(),
             traffic=self._traffic,
         )
 

@@ -37,6 +37,7 @@ _TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
 _RESULTS_END = layout.COUNTERS_ENDPOINT_FIELDS.index(_TIMEOUTS) + 1
 _HOLD_FULL = f"failures{layout.REASON_HOLD_FULL}"
 _STATUS_END = layout.COUNTERS_ENDPOINT_FIELDS.index("status5") + 1
+_FIRST_BYTES_END = layout.COUNTERS_UPSTREAM_FIELDS.index("first_byte_count") + 1
 _HELD_END = layout.COUNTERS_ENDPOINT_FIELDS.index("held_open") + 1
 _CACHE_END = layout.COUNTERS_ENDPOINT_FIELDS.index("latency0")
 _KEY, _STATUS = map(layout.COUNTERS_ENDPOINT_FIELDS.index, ("key", "status0"))
@@ -214,6 +215,17 @@ class Counters:
         offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
         fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_TIMEOUTS_END], offset, key)
         return fields["status5"], fields["monitored"], fields[_TIMEOUTS], fields["refused"]
+
+    def backend_results(self, slot: int, key: int) -> tuple[int, int, int, int]:
+        """Return how many requests to the backend `key` in this slot have ended, how many of its responses have begun,
+        and how many have ended with a status below 500 and with a 5xx."""
+        shared = self.backend(slot)
+        if shared["key"] != key or not shared["requests"]:
+            return 0, 0, 0, 0
+        offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
+        fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_FIRST_BYTES_END], offset, key)
+        good = sum(fields[f"status{index}"] for index in range(1, 5))
+        return shared["requests"] - shared["open"], fields["first_byte_count"], good, fields["status5"]
 
     def held_requests(self, slot: int) -> tuple[int, int, int]:
         """Return how many requests of the endpoint in this slot have ever waited for a backend, how many wait now, and

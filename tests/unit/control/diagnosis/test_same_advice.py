@@ -18,7 +18,7 @@ from zlayer.model.deployment import AdaptiveScale, ImageSpec, PerNodeScale, Plac
 from zlayer.model.diagnosis.advice_core import KINDS
 from zlayer.model.diagnosis.conditions import Reason
 from zlayer.model.edge.http_rules import Maintenance
-from zlayer.model.edge.results import FailingPath, TurnedAway
+from zlayer.model.edge.results import FailingPath, HungReplica, TurnedAway
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
@@ -240,6 +240,10 @@ CASES: dict[str, tuple[Shop, str]] = {
         Shop(WEB).report(failing_paths=(FailingPath("shop/web", "GET /a", 2, 1, 20, 20),)),
         "zlayer rollout undo shop --to 1",
     ),
+    "hung-replica": (
+        Shop(WEB).report(hung=(HungReplica(allocation=AllocationId("web-1"), port=80, since=NOW - 70, errors=12),)),
+        "zlayer restart shop/web",
+    ),
     "slow-path": (turning_away("slow-path", "GET /a"), "zlayer proxy slow"),
     "rate-limit": (turning_away("rate-limit"), "raise `limits.rate` of web, then: zlayer ship"),
     "removed-host": (turning_away("removed-host", "www.test"), "add www.test to `host` of web"),
@@ -249,7 +253,7 @@ INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreac
 # These always follow the condition of a replica or run
 SUMMARIES = {"replicas-starting", "replicas-unready", "deploy-run-held", "deploy-run-open", "deploy-run-repeated"}
 # Found in the reports of all nodes, which do not decide a deploy
-OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken"}
+OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken", "hung-replica"}
 OF_THE_CLUSTER |= {"slow-path", "rate-limit", "removed-host", "certificate-not-issued", "certificate-not-added"}
 
 
