@@ -4,10 +4,12 @@ import asyncio
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from histories.rules import WORKERS
 from histories.simulated import SimulatedWorld
 from histories.simulated_server import CONFIG
+from histories.updates import write_file
 from histories.virtual_time import VirtualLoop
 from zlayer.base.aio import supervise
 from zlayer.config import SpecLimits
@@ -55,3 +57,37 @@ def test_workers_and_crons_run_new_code_only_after_the_release_has_succeeded(cod
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         first, *others = runner.run(deploy_during_schedule(f"sleep 12; exit {code}"))
     assert (first, set(others)) == ("web-release", later)
+
+
+class SlowDatabaseWorld(SimulatedWorld):
+    """The database runs for 20 s before it accepts connections."""
+
+    ready_at = released_at = 0.0
+
+    async def _obey(self, node, wanted) -> None:
+        await super()._obey(node, wanted)
+        replica, now = node.replicas[wanted.id], self._clock.now()
+        if wanted.service == "db" and replica.status.phase == "running":
+            if not self.ready_at:
+                self.ready_at = now + 20.0
+                asyncio.get_running_loop().call_later(20.0, self._wakeups[node.name].notify)
+            replica.status = replace(replica.status, health="starting" if now < self.ready_at else "healthy")
+        elif wanted.service == "web-release" and replica.status.started_at:
+            self.released_at = replica.status.started_at
+
+
+@pytest.mark.parametrize("depends", [[], [{"service": "db", "condition": "started"}]])
+def test_the_first_release_starts_when_its_database_is_ready(depends: list[dict[str, str]]) -> None:
+    file = json.loads(write_file(1, "", 0, None, has_field=False))
+    file["services"]["web"]["depends"] = depends
+
+    async def play() -> float:
+        world = SlowDatabaseWorld("auto")
+        await world.start()
+        await world._server.admission.admit(parse(json.dumps(file), source="", limits=SpecLimits()).require())
+        await world.sleep(40.0)
+        await world.stop()
+        return world.released_at - world.ready_at
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        assert 0 <= runner.run(play()) < 5

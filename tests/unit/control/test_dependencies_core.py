@@ -9,6 +9,7 @@ from zlayer.control.replicas.dependencies_core import (
     Gate,
     dependencies_of,
     evaluate_gate,
+    gate_of_databases,
     longest_start_s,
     target_of,
 )
@@ -214,3 +215,18 @@ def test_timeouts_in_a_chain_of_dependencies_add_up() -> None:
     }
     assert longest_start_s(chain) == 300.0 + 60.0 + 300.0
     assert longest_start_s({"db": DB}) == 300.0
+
+
+DATABASE = Dependency(service="db", condition="ready", on_timeout="warn")
+
+
+@pytest.mark.parametrize("views", [(replica(health="starting"),), (replica(desired="prepared"),), ()])
+def test_a_release_waits_for_a_database_only_until_its_timeout(views: tuple[AllocationView, ...]) -> None:
+    waiting = gate_of_databases([DATABASE], world(*views), NOW, NOW)
+    assert (waiting.state, waiting.why, waiting.ask_at) == ("waiting", "waits until db is ready", NOW + 300.0)
+    assert gate_of_databases([DATABASE], world(*views), NOW, NOW + 300.0).is_open
+
+
+@pytest.mark.parametrize("given", [world(replica()), world(wanted=0, by="operator"), world(replica(desired="frozen"))])
+def test_a_release_does_not_wait_for_a_database_that_is_ready_or_stopped(given: Dependencies) -> None:
+    assert gate_of_databases([DATABASE], given, NOW, NOW).is_open

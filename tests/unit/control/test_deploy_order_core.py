@@ -5,7 +5,12 @@ from graphlib import TopologicalSorter
 import pytest
 
 from zlayer.config import SpecLimits
-from zlayer.control.replicas.deploy_order_core import find_changed_with_data, plan_order, with_order
+from zlayer.control.replicas.deploy_order_core import (
+    find_changed_with_data,
+    list_database_waits,
+    plan_order,
+    with_order,
+)
 from zlayer.spec import parse
 
 APP = "image: {name: app}"
@@ -47,6 +52,36 @@ def test_the_order_yields_to_the_files_own_dependencies() -> None:
     second = "b: {image: {name: other}, release: [migrate], depends: [{service: a2}]}, b2: {image: {name: other}}"
     first = f"a: {{{APP}, release: [migrate], depends: [{{service: b2}}]}}, a2: {{{APP}}}"
     assert order_of(f"{first}, {second}") == {"a2": ["a-release"]}
+
+
+def databases_of(text: str, job: str = "web-release") -> list[str]:
+    return [wait.service for wait in list_database_waits(read(text).require().services, job)]
+
+
+@pytest.mark.parametrize(
+    ("other", "is_awaited"),
+    [
+        ("postgres: 17", True),
+        ("image: {name: postgres}", True),
+        ("image: {name: postgres}, command: {args: [backup.sh]}", False),
+        ("postgres: 17, depends: [{service: web}]", False),
+        (f"image: {{name: clickhouse}}, {VOLUME}", False),
+    ],
+)
+def test_a_release_waits_for_databases_that_it_does_not_name(other: str, is_awaited: bool) -> None:
+    assert databases_of(f"{WEB}, db: {{{other}}}") == (["db"] if is_awaited else [])
+
+
+def test_a_release_waits_for_an_unknown_server_with_data_that_it_depends_on() -> None:
+    web = f"web: {{{APP}, release: [migrate], depends: [{{service: db, condition: started}}]}}"
+    assert databases_of(f"{web}, db: {{image: {{name: clickhouse}}, {VOLUME}}}") == ["db"]
+    assert databases_of(f"{web}, db: {{image: {{name: nginx}}}}") == []
+
+
+def test_two_releases_do_not_wait_for_each_other_through_their_databases() -> None:
+    apps = f"{WEB}, api: {{image: {{name: other}}, release: [migrate]}}"
+    text = f"{apps}, a: {{mysql: 9, depends: [{{service: web}}]}}, b: {{mysql: 9, depends: [{{service: api}}]}}"
+    assert (databases_of(text, "api-release"), databases_of(text)) == (["a"], [])
 
 
 def test_only_replaced_services_with_data_come_first() -> None:

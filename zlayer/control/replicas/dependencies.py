@@ -11,9 +11,16 @@ from zlayer.control.replicas.dependencies_core import (
     Gate,
     dependencies_of,
     evaluate_gate,
+    gate_of_databases,
     gate_of_passwords,
 )
-from zlayer.control.replicas.deploy_order_core import find_changed_with_data, find_releases, plan_order, with_order
+from zlayer.control.replicas.deploy_order_core import (
+    find_changed_with_data,
+    find_releases,
+    list_database_waits,
+    plan_order,
+    with_order,
+)
 from zlayer.control.replicas.readiness_core import is_ready
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.model.allocation import Allocation, AllocationView
@@ -36,12 +43,19 @@ class DependencyGates:
     def gate_for(self, deployment: str, service: Service, waits_since: float) -> Gate:
         """Return whether `service` may start. `waits_since`: since when it has been waiting (Unix seconds)."""
         record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
-        if record is not None and not (gate := gate_of_passwords(record.value, service)).is_open:
+        if record is None:
+            return OPEN
+        if not (gate := gate_of_passwords(record.value, service)).is_open:
             return gate
-        dependencies = self._dependencies_in(deployment, service.depends) if service.depends else None
+        waits = list_database_waits(record.value.spec.services, service.name) if service.rtype == "job" else []
+        depends = (*service.depends, *waits)
+        dependencies = self._dependencies_in(deployment, depends) if depends else None
         if dependencies is None:
             return OPEN
-        return evaluate_gate(service.depends, dependencies, max(self._started_at, waits_since), self._clock.now())
+        since, now = max(self._started_at, waits_since), self._clock.now()
+        gate = evaluate_gate(service.depends, dependencies, since, now)
+        databases = gate_of_databases(waits, dependencies, since, now)
+        return databases if gate.is_open and not databases.is_open else gate
 
     def in_deploy_order(
         self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], job: Service

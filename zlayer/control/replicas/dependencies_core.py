@@ -127,6 +127,28 @@ def evaluate_gate(depends: Sequence[Dependency], dependencies: Dependencies, wai
     return Gate(why=", and ".join(gate.why for gate in gates), is_warning=any(gate.is_warning for gate in gates))
 
 
+def gate_of_databases(waits: Sequence[Dependency], dependencies: Dependencies, since: float, now: float) -> Gate:
+    """Return whether a `release` that waits since `since` may start, by its `list_database_waits`.
+
+    The file has not asked for these waits, so none fails or lasts for ever: the command may not need the database.
+    """
+    if waits and not dependencies.is_known:
+        return Gate(state="waiting", why=NOT_REPORTED)
+    for wait in waits:
+        target = dependencies.targets.get(wait.service)
+        if target is None or target.lacks_data:
+            continue
+        has_started = _started_at(target) is not None
+        gate = _gate_of_service(wait, dependencies, since, now)
+        if gate.is_open or (has_started and not _is_trying(target)):
+            continue
+        if has_started:
+            return gate
+        if not is_due(since + wait.timeout_s, now, wait.timeout_s):
+            return msgspec.structs.replace(gate, ask_at=since + wait.timeout_s)
+    return OPEN
+
+
 def gate_of_passwords(record: DeploymentRecord, service: Service) -> Gate:
     """Return whether the databases have the passwords with which the service would start. Databases never wait."""
     unset = unset_passwords(record)

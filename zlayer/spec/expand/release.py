@@ -32,7 +32,7 @@ RELEASE_FIELD = Field(
     "`depends`, but without its volumes, and replaces `command.args` there. Roll-backs do not run it, and "
     "restarts only with `update.backup`. "
     "Services and crons with the same image wait for the job, too; others can by `depends`. The job waits for the "
-    "services with data that the deploy replaces.",
+    "databases of the deployment, and for the services with data that the deploy replaces.",
     default_text="none",
     is_short_form=True,
 )
