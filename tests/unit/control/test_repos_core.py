@@ -6,9 +6,10 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
+from zlayer.control.problems.kinds_core import Problem
 from zlayer.control.repos import follow_core, polls_core
 from zlayer.control.repos.follow_core import Deployed, Hold
-from zlayer.control.repos.state_core import judge_repo
+from zlayer.control.repos.state_core import find_repo_problems, judge_repo
 from zlayer.errors import InvalidError
 from zlayer.model.repos import git_core
 from zlayer.model.repos.address_core import check_branch, is_inner_path, parse_address
@@ -158,3 +159,16 @@ def test_a_disconnected_repository_gets_no_push_and_no_warning() -> None:
     repo = replace(REPO, follows=None, is_disconnected=True)
     assert not follow_core.note_head(repo, HEAD, DEPLOYED, 7.0).is_running
     assert (judge_repo(repo, DEPLOYED).state, judge_repo(repo, DEPLOYED).command) == ("not-followed", "")
+
+
+def list_warnings(repo: RepoRecord, deployed: Deployed | None = DEPLOYED) -> list[Problem]:
+    return [finding for finding in find_repo_problems(repo, deployed) if isinstance(finding, Problem)]
+
+
+def test_an_app_whose_first_run_has_failed_has_a_warning_that_pushes_are_not_deployed() -> None:
+    run = Run(number=1, at=5.0, commit=HEAD)
+    running = replace(REPO, branch="main", is_deployed=False, follows=None, run=run)
+    failed = replace(running, run=replace(run, state="failed", ended_at=6.0))
+    (warning,) = list_warnings(failed)
+    assert (warning.summary, warning.command) == ("pushes to main are not deployed to shop", "zlayer repo deploy shop")
+    assert list_warnings(running) == list_warnings(failed, None) == []

@@ -35,8 +35,7 @@ def judge_repo(repo: RepoRecord, deployed: Deployed | None) -> Verdict:
     if repo.is_disconnected:
         return Verdict("not-followed", f"an admin has disconnected {repo.name}. To follow it again: {deploy}")
     if not is_followed(repo, deployed):
-        cause = "the cluster was restored, or the deployment was made again"
-        return Verdict("not-followed", f"pushes to {repo.branch} are not deployed to {repo.name}", cause, deploy)
+        return _judge_unfollowed(repo, "the cluster was restored, or the deployment was made again")
     if (trouble := repo.poll_trouble) is not None:
         summary = f"{repo.name} gets no pushes: {trouble.what}"
         return Verdict("unreadable", summary, trouble.why, trouble.fix or deploy, repo.poll_trouble_since)
@@ -96,10 +95,12 @@ def describe_run(run: Run) -> RunView:
 
 
 def find_repo_problems(repo: RepoRecord, deployed: Deployed | None) -> Iterator[Finding]:
-    """Yield a warning for a push that has failed or waits, and one for the warnings of a deployed push."""
-    if deployed is None or not repo.is_deployed or not repo.url:
+    """Yield a warning for pushes that fail, wait or are not followed, and one for the warnings of a deployed push."""
+    if deployed is None or not repo.url:
         return
     verdict, attempt = judge_repo(repo, deployed), repo.attempt
+    if verdict.state == "new" and not repo.is_running:  # the app may work all the same, as after `zlayer job run`
+        verdict = _judge_unfollowed(repo, "no run of the repository has succeeded yet")
     services = tuple(f"{repo.name}/{name}" for name in deployed.services)
     yield Good(PUSH, repo.name)
     if verdict.command:
@@ -129,6 +130,11 @@ def find_repo_problems(repo: RepoRecord, deployed: Deployed | None) -> Iterator[
             since=attempt.at,
             is_silent=True,
         )
+
+
+def _judge_unfollowed(repo: RepoRecord, cause: str) -> Verdict:
+    summary = f"pushes to {repo.branch} are not deployed to {repo.name}"
+    return Verdict("not-followed", summary, cause, f"zlayer repo deploy {repo.name}")
 
 
 def _describe_behind(repo: RepoRecord, deployed: Deployed) -> str:
