@@ -1,18 +1,28 @@
 """The parts of a repository's job that need no server."""
 
+from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
+import msgspec
 import pytest
 
+from zlayer.api.problems import to_problem
+from zlayer.api.routes.builds import _find_builder
+from zlayer.cli.repo import ship_hooks
 from zlayer.cli.repo.job.advice_core import adapt_fix, rename_commands
 from zlayer.cli.repo.job.errors import NeedsPersonError
 from zlayer.cli.repo.job.project_files import GivenValues, KeptFiles
+from zlayer.cli.repo.job.ship_run import _ShipRun
 from zlayer.cli.repo.job.terminal import Terminal
+from zlayer.cli.ship import node_builder
+from zlayer.client.api_client import ApiError
 from zlayer.convert import read_env_file
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, NotFoundError, ZlayerError
 from zlayer.model.origins import UNKNOWN, Origins
 from zlayer.model.repos.job import Ask, Output
+from zlayer.model.repos.records import ShipOptions
 
 COMMITTED = 'PASSWORD=changeme\nKEY="a\nPASSWORD=b"\nURL=db://${PASSWORD} # a comment\n'
 
@@ -102,3 +112,42 @@ def test_advice_names_the_commands_of_a_repository() -> None:
     )
     fix = adapt_fix("correct it", "build-failed", "shop", ("zlayer.Dockerfile",), is_push=True, is_local=True)
     assert fix.startswith("zlayer repo files shop")
+
+
+def test_a_push_whose_builder_is_silent_ends_for_a_temporary_reason_that_names_the_node() -> None:
+    def refuse(*_: object) -> None:
+        nodes = [(SimpleNamespace(name="box-1", labels={"builder": "yes"}), None)]
+        with pytest.raises(NotFoundError) as refusal:
+            _find_builder(SimpleNamespace(deployments=SimpleNamespace(nodes=lambda: nodes)), "", is_deployer=True)
+        raise ApiError(404, msgspec.to_builtins(to_problem(refusal.value, "id")))
+
+    push = {"is_push": True, "is_admin": False, "is_first": False, "options": ShipOptions(), "access": None}
+    order = SimpleNamespace(name="shop", folder="shop", branch="main", node="box-2", files={}, **push)
+    run = _ShipRun(SimpleNamespace(order=order, send=str, api=SimpleNamespace(get=refuse)))
+    with pytest.raises(NotFoundError) as failure:
+        run._review.ensure_builder()
+    run._note_error(failure.value)
+    trouble = run.describe_end(1).trouble
+    assert (trouble.is_temporary, trouble.lacks_builder, trouble.why) == (True, True, "no answer from box-1")
+    assert trouble.fix.startswith("bring back box-1")
+    assert trouble.fix.endswith("then: zlayer repo deploy shop")
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+@pytest.mark.parametrize(("code", "expected"), [("api-unreachable", ["box-1"]), ("build-failed", [])])
+def test_a_builder_that_is_lost_before_its_lease_expires_is_reported(
+    monkeypatch: pytest.MonkeyPatch, has_begun: bool, code: str, expected: list[str]
+) -> None:
+    def answer(*_: object, **__: object) -> list[bytes]:
+        if not has_begun:
+            raise ApiError(503, {"type": f"urn:zlayer:problem:{code}"})
+        return [b'{"error": {"code": "%s"}}' % code.encode()]
+
+    monkeypatch.setattr(node_builder, "write_archive", lambda *_: None)
+    builder, lost = node_builder.NodeBuilder(SimpleNamespace(upload_and_follow=answer), "box-1"), []
+    context = click.Context(
+        click.Command("ship"), obj={ship_hooks.KEY: ship_hooks.ShipHooks(on_lost_builder=lost.append)}
+    )
+    with context, pytest.raises(ZlayerError):
+        builder.build(SimpleNamespace(platforms=["linux/amd64"]), SimpleNamespace(show=str, clear=str), ExitStack())
+    assert lost == expected

@@ -15,7 +15,7 @@ from zlayer.model.repos import git_core
 from zlayer.model.repos.address_core import check_branch, is_inner_path, parse_address
 from zlayer.model.repos.git_core import GitAccess
 from zlayer.model.repos.job import End
-from zlayer.model.repos.records import Attempt, RepoRecord, Run, Trouble
+from zlayer.model.repos.records import NO_BUILDER, Attempt, RepoRecord, Run, Trouble
 
 HEAD = "a" * 40
 REPO = RepoRecord(id="1", name="shop", folder="shop", added_at=0, url="git@h:shop", is_deployed=True, follows=1.0)
@@ -172,3 +172,38 @@ def test_an_app_whose_first_run_has_failed_has_a_warning_that_pushes_are_not_dep
     (warning,) = list_warnings(failed)
     assert (warning.summary, warning.command) == ("pushes to main are not deployed to shop", "zlayer repo deploy shop")
     assert list_warnings(running) == list_warnings(failed, None) == []
+
+
+def fail_without_builder(repo: RepoRecord, now: float) -> RepoRecord:
+    trouble = Trouble(what=NO_BUILDER, why="no answer from box-1", fix="bring box-1 back", is_temporary=True)
+    return follow_core.end_run(repo, repo.run, End(state="failed", trouble=trouble), DEPLOYED, now)
+
+
+UNBUILT = fail_without_builder(follow_core.note_head(REPO, HEAD, DEPLOYED, 0), 0)
+
+
+def test_a_push_without_a_builder_is_repeated_only_when_one_reports() -> None:
+    assert follow_core.note_head(UNBUILT, HEAD, DEPLOYED, 9999, has_builder=False) == UNBUILT
+    assert follow_core.note_head(UNBUILT, HEAD, DEPLOYED, 9999).is_running
+    assert follow_core.note_head(UNBUILT, "b" * 40, DEPLOYED, 1, has_builder=False).is_running  # it may build nothing
+
+
+def test_the_warning_of_a_push_names_the_silent_builder() -> None:
+    (warning,) = list_warnings(UNBUILT)
+    assert warning.cause == "no answer from box-1. The push is repeated when a builder answers"
+    assert warning.command == "bring box-1 back"
+
+
+@pytest.mark.parametrize("field", ["sent_at", "undone_at"])
+def test_a_returning_builder_does_not_replace_what_a_person_has_deployed(field: str) -> None:
+    repo = follow_core.note_head(UNBUILT, HEAD, replace(DEPLOYED, **{field: 5.0}), 9999)
+    assert not repo.is_running
+    assert "repeated" not in list_warnings(repo)[0].cause
+
+
+def test_a_push_that_loses_its_builder_each_time_is_given_up() -> None:
+    repo, repeats = UNBUILT, 0
+    for now in range(3600, 36000, 3600):
+        if (repo := follow_core.note_head(repo, HEAD, DEPLOYED, now)).is_running:
+            repo, repeats = fail_without_builder(repo, now), repeats + 1
+    assert repeats == follow_core.MAX_BUILDER_REPEATS

@@ -98,8 +98,12 @@ def _find_builder(deps: ServerDeps, name: str, *, is_deployer: bool) -> NodeReco
                 fix=f"build here, without --builder; or, to allow that: zlayer node label {node.name} {label}",
             )
         return node
-    reporting = (node for node, stats in deps.deployments.nodes() if stats is not None)
-    found = next((node for node in reporting if may_build(node.labels, is_deployer=is_deployer)), None)
+    builders = [pair for pair in deps.deployments.nodes() if may_build(pair[0].labels, is_deployer=is_deployer)]
+    found = next((node for node, stats in builders if stats is not None), None)
+    if found is None and builders:
+        silent = ", ".join(node.name for node, _ in builders)
+        fix = f"zlayer node label NODE {label}, or bring back {silent}"
+        raise NotFoundError("no builder node answers", where=silent, fix=fix)
     if found is None:
         what = "the cluster has no builder node" + ("" if is_deployer else " for previews")
         raise NotFoundError(what, fix=f"zlayer node label NODE {label}")

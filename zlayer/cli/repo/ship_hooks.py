@@ -21,6 +21,8 @@ class ShipHooks(NamedTuple):
     # Gets the plan before anything is built. Returns the revision for which alone the caller has agreed, if any
     review: Callable[[Source, PlanView], int | None] = lambda _source, _plan: None
     before_build: Callable[[], None] = lambda: None
+    # Gets the builder node that the server cannot reach during a build. May raise a more specific error
+    on_lost_builder: Callable[[str], None] = lambda _node: None
 
 
 def current_hooks() -> ShipHooks:

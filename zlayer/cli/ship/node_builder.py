@@ -13,6 +13,7 @@ from zlayer.cli.images.local_images import Blob, LocalImage
 from zlayer.cli.images.piped_archive import folder_for_large_files
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
+from zlayer.cli.repo.ship_hooks import current_hooks
 from zlayer.cli.ship.build_core import PROGRAMS, BuildOrder, advise_on_lock, advise_on_syntax
 from zlayer.cli.ship.builders import Builder, BuiltImage, choose_program, join_built, print_last_lines
 from zlayer.cli.ship.context_archive import write_archive
@@ -60,7 +61,12 @@ class NodeBuilder:
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image. Raises BuildFailedError, InvalidError, ApiError."""
         del opened  # nothing is kept on this machine
-        return join_built({platform: self._build_for(platform, order, line) for platform in order.platforms})
+        try:
+            return join_built({platform: self._build_for(platform, order, line) for platform in order.platforms})
+        except ApiError as exc:  # a node that has just failed is still chosen, until its lease expires
+            if exc.problem_type.rpartition(":")[2] == UnreachableError.code:
+                current_hooks().on_lost_builder(self.name)
+            raise
 
     def _build_for(self, platform: str, order: BuildOrder, line: StatusLine) -> LocalImage:
         output = b""
@@ -78,6 +84,8 @@ class NodeBuilder:
                 if part.error is not None:
                     line.clear()
                     print_last_lines(f"the build on {self.name}", output)
+                    if part.error.get("code") == UnreachableError.code:
+                        current_hooks().on_lost_builder(self.name)
                     texts = {name: part.error.get(name, "") for name in ("where", "why", "fix")}
                     texts["fix"] = advise_on_syntax("buildah", output, output) or advise_on_lock(output) or texts["fix"]
                     raise BuildFailedError(

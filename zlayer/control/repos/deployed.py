@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from zlayer.control.repos.follow_core import Deployed, Hold
-from zlayer.model.records import DeploymentRecord
+from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
 from zlayer.model.repos.records import RepoRecord
 from zlayer.model.storage.missing_data_core import RESTORE_ALL, waits_for_data
 from zlayer.store import Tables, WatchCache, find_operation, revision_key, service_key
@@ -18,7 +18,8 @@ def read_deployed(cache: WatchCache, tables: Tables, repo: RepoRecord, now: floa
         created_at=record.created_at,
         revision=record.revision,
         commit=_find_commit(cache, tables, record),
-        undone_at=_find_undo(cache, tables, record),
+        undone_at=next((one.created_at for one in _read_revisions(cache, tables, record) if _is_undo(one)), 0.0),
+        sent_at=next((one.created_at for one in _read_revisions(cache, tables, record) if one.why == DEPLOYED), 0.0),
         services=tuple(record.spec.services),
         hold=next(_find_holds(cache, tables, record, now), None),
     )
@@ -34,13 +35,16 @@ def _find_commit(cache: WatchCache, tables: Tables, record: DeploymentRecord) ->
     return ""
 
 
-def _find_undo(cache: WatchCache, tables: Tables, record: DeploymentRecord) -> float:
+def _read_revisions(cache: WatchCache, tables: Tables, record: DeploymentRecord) -> Iterator[RevisionRecord]:
+    """Yield the kept revisions, the newest first."""
     number = record.revision
     while (revision := cache.find(tables.revisions, *revision_key(record.spec.key, number)).value) is not None:
-        if revision.restores is not None and revision.rolled_back_from is None:
-            return revision.created_at
+        yield revision
         number -= 1
-    return 0.0
+
+
+def _is_undo(revision: RevisionRecord) -> bool:
+    return revision.restores is not None and revision.rolled_back_from is None
 
 
 def _find_holds(cache: WatchCache, tables: Tables, record: DeploymentRecord, now: float) -> Iterator[Hold]:

@@ -13,6 +13,7 @@ from zlayer.model.repos.records import Attempt, RepoRecord, Run, Trouble
 WARN_AFTER_S = 600.0  # of polls that fail for a temporary reason
 FIRST_RETRY_S = 30.0
 LAST_RETRY_S = 1800.0
+MAX_BUILDER_REPEATS = 5  # the build itself may be what takes the builder down
 KEEP_UNFINISHED_S = 86400.0  # a deploy key that was shown may be at the host already
 KEEP_LOG_S = 60.0  # of an addition that has left nothing else
 _INTERRUPTED = "the server that ran it has stopped"
@@ -32,6 +33,7 @@ class Deployed(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     commit: str = ""  # abbreviated; empty: not known
     undone_at: float = 0.0  # of the last `rollout undo` among the kept revisions; 0: there is none
+    sent_at: float = 0.0  # of the last deploy of a file among the kept revisions; 0: there is none
     services: tuple[str, ...] = ()
     hold: Hold | None = None
 
@@ -49,11 +51,19 @@ def is_head_due(repo: RepoRecord, now: float) -> bool:
     return attempt.retry_at is not None and now >= attempt.retry_at
 
 
-def note_head(repo: RepoRecord, head: str, deployed: Deployed | None, now: float) -> RepoRecord:
-    """Return the record after a poll, with a queued run if one is due. An unchanged head changes nothing."""
+def note_head(
+    repo: RepoRecord, head: str, deployed: Deployed | None, now: float, *, has_builder: bool = True
+) -> RepoRecord:
+    """Return the record after a poll, with a queued run if one is due. `has_builder`: a builder node reports."""
     if repo.is_running or deployed is None or not is_followed(repo, deployed):
         return repo
     repo = replace(repo, head=head, poll_trouble=None, poll_trouble_since=0.0)
+    attempt = repo.attempt
+    if attempt is not None and attempt.commit == head and attempt.trouble is not None and attempt.trouble.lacks_builder:
+        if max(deployed.sent_at, deployed.undone_at) > attempt.at:  # a person's choice holds until the next push
+            return replace(repo, attempt=replace(attempt, retry_at=None))
+        if not has_builder:
+            return repo
     if deployed.hold is not None or not is_head_due(repo, now):
         return repo
     return replace(repo, run=Run(number=next_number(repo), at=now, commit=head))
@@ -140,6 +150,8 @@ def _complete_push(repo: RepoRecord, attempt: Attempt, end: End) -> Attempt:
     if end.trouble is None or not end.trouble.is_temporary:
         return attempt
     repeats = 0 if before is None else before.repeats + 1
+    if end.trouble.lacks_builder and repeats >= MAX_BUILDER_REPEATS:
+        return attempt
     pause_s = min(FIRST_RETRY_S * 2 ** min(repeats, 16), LAST_RETRY_S)
     was_interrupted = before is not None and before.was_interrupted
     return replace(attempt, repeats=repeats, retry_at=attempt.at + pause_s, was_interrupted=was_interrupted)

@@ -16,6 +16,7 @@ from zlayer.control.repos.follow_core import Deployed
 from zlayer.control.repos.job_spec_core import name_job
 from zlayer.control.repos.polls_core import PollSchedule
 from zlayer.errors import NotFoundError, SealError
+from zlayer.model.builds import may_build
 from zlayer.model.repos.job import End
 from zlayer.model.repos.records import RepoRecord, Run, Trouble, is_job_name
 from zlayer.store import Tables, WatchCache
@@ -146,6 +147,11 @@ class RepoFollower:
             return False
         return follow_core.is_followed(repo, Deployed(created_at=record.created_at, revision=record.revision))
 
+    def _has_builder(self) -> bool:
+        reporting = {stats.value.node for stats in self._cache.snapshot(self._tables.stats).values()}
+        nodes = (stored.value for stored in self._cache.snapshot(self._tables.nodes).values())
+        return any(node.id in reporting and may_build(node.labels) for node in nodes)
+
     async def _poll(self, polled: RepoRecord) -> None:
         try:
             head = await self._read_head(polled)
@@ -159,7 +165,7 @@ class RepoFollower:
                 return repo
             if isinstance(head, Trouble):
                 return follow_core.note_poll_trouble(repo, head, since, now)
-            return follow_core.note_head(repo, head, self._read_deployed(repo), now)
+            return follow_core.note_head(repo, head, self._read_deployed(repo), now, has_builder=self._has_builder())
 
         await self._change(polled.id, note)
         self._changed.notify()

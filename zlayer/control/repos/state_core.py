@@ -152,4 +152,8 @@ def _judge_attempt(repo: RepoRecord, attempt: Attempt, deployed: Deployed) -> Ve
     summary, cause = f"{_describe_behind(repo, deployed)}: {what}", trouble.why if trouble is not None else ""
     if attempt.state == "waiting":
         return Verdict("waiting", summary, cause, f"zlayer repo deploy {repo.name}", attempt.at)
+    if trouble is not None and trouble.lacks_builder and trouble.fix:
+        if attempt.retry_at is not None:
+            cause += ". The push is repeated when a builder answers"
+        return Verdict("failed", summary, cause, trouble.fix, attempt.at)
     return Verdict("failed", summary, cause, f"zlayer repo logs {repo.name}", attempt.at)

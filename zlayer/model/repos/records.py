@@ -13,6 +13,8 @@ REPOS_EDITION = 7  # an older leader would neither follow a repository nor resea
 JOB_PREFIX = "zlayer_repo-"
 JOB_SERVICE = f"{JOB_PREFIX}ship"
 
+NO_BUILDER = "the project has to be built, and no builder node answers"  # a `Trouble.what`
+
 # waiting: a push needs a person's answer. declined: nothing was tried, for example because the person said no
 EndState = Literal["succeeded", "failed", "waiting", "declined"]
 RunState = Literal["queued", "running", "succeeded", "failed", "waiting", "declined"]
@@ -26,6 +28,11 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""  # empty: read the log, and deploy again
     is_temporary: bool = False  # a later attempt may work without a change
     code: str = ""  # of the error that has ended a run, as in docs/errors.md; empty: unknown
+
+    @property
+    def lacks_builder(self) -> bool:
+        """Whether another attempt is useless until a builder reports."""
+        return self.what == NO_BUILDER
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):

@@ -50,6 +50,14 @@ def adapt_fix(fix: str, code: str, name: str, kept: tuple[str, ...], *, is_push:
     return fix
 
 
+def explain_missing_builder(silent: str, node: str) -> tuple[str, str]:
+    """Return the cause and the advice. `silent`: the builders that do not answer. `node`: the one that runs the job."""
+    add = "zlayer machine add root@HOST --label builder=yes"
+    if not silent:
+        return "no node has the label builder=yes", f"zlayer node label {node} builder=yes; or: {add}"
+    return f"no answer from {silent}", f"bring back {silent}, or add a builder: {add}"
+
+
 def advise_value(name: str) -> str:
     """Return the advice for a variable that a commit needs, and the server lacks."""
     deploy = f"zlayer repo deploy {name}"

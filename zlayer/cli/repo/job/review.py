@@ -1,6 +1,5 @@
 """What a run adds to `zlayer ship`: the question about the plan, the care of a push, and the choice of a builder."""
 
-import contextlib
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -10,6 +9,7 @@ from msgspec.structs import replace
 
 from zlayer.cli.app.plan import show_plan
 from zlayer.cli.confirm import confirm
+from zlayer.cli.repo.job.advice_core import explain_missing_builder
 from zlayer.cli.repo.job.errors import NeedsPersonError
 from zlayer.cli.repo.job.leader import Leader
 from zlayer.cli.repo.job.pasted_core import check_needs_no_files
@@ -24,6 +24,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.plan import PlanView
 from zlayer.model.repos.api import PUSH_IS_ROOT
 from zlayer.model.repos.job import Planned
+from zlayer.model.repos.records import NO_BUILDER
 
 
 class Review:
@@ -63,20 +64,29 @@ class Review:
     def ensure_builder(self) -> None:
         """See `ShipHooks.before_build`. Only an admin's own answer makes a node a builder. Raises NotFoundError."""
         client, node = self._leader.api, self._order.node
-        with contextlib.suppress(ApiError):
+        try:
             client.get(f"{BUILDS}/builder", BuilderView)
+        except ApiError as refusal:  # a push may not list the nodes, so the refusal names the silent builders
+            silent = refusal.where if refusal.is_unknown_name else "the builder"
+        else:
             return
         if self._order.is_admin and sys.stdin.isatty():
-            click.echo(f"The cluster has no builder. {PUSH_IS_ROOT}", err=True)
+            missing = f"No builder answers ({silent})" if silent else "The cluster has no builder"
+            click.echo(f"{missing}. {PUSH_IS_ROOT}", err=True)
             click.echo("A separate node is safer: zlayer machine add root@HOST --label builder=yes", err=True)
             if click.confirm(f"Make {node} a builder?", err=True):
                 client.raw("POST", node_path(node, "/labels"), body=LabelRequest(labels={"builder": "yes"}))
                 return
-        raise NotFoundError(
-            "the project has to be built, and no builder node answers",
-            why=PUSH_IS_ROOT,
-            fix=f"zlayer node label {node} builder=yes; or: zlayer machine add root@HOST --label builder=yes",
-        )
+        self.fail_without_builder(silent)
+
+    def fail_without_builder(self, silent: str) -> None:
+        """Raise NotFoundError. `silent`: the builders that do not answer."""
+        why, fix = explain_missing_builder(silent, self._order.node)
+        if not self._order.is_first:  # a first run has to be repeated with its --env-file
+            fix += f"; then: zlayer repo deploy {self.name}"
+        error = NotFoundError(NO_BUILDER, why=why, fix=fix)
+        error.epilogue = (PUSH_IS_ROOT,)
+        raise error
 
 
 def list_waiting_reasons(asked: Deployment, plan: PlanView) -> list[str]:

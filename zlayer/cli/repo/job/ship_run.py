@@ -23,7 +23,7 @@ from zlayer.cli.ship.values.missing_values import MissingValueError
 from zlayer.client.api_client import ApiError
 from zlayer.errors import ConflictError, ZlayerError
 from zlayer.model.repos.job import BecomePush, End, Fetched, Keep, Message, Order
-from zlayer.model.repos.records import EndState, Trouble
+from zlayer.model.repos.records import NO_BUILDER, EndState, Trouble
 
 WORK = Path("/tmp")  # noqa: S108  (of the job's own container)
 _PROGRAMS = ("git", "git-lfs", "ssh", "ssh-keyscan", "sh", "basename", "sed", "uname")
@@ -101,6 +101,7 @@ class _ShipRun:
             with_values=self._values.present,
             review=self._review.review,
             before_build=self._review.ensure_builder,
+            on_lost_builder=self._review.fail_without_builder,
         )
         context.obj |= {"client": self._leader.api, ship_hooks.KEY: own}
         try:
@@ -172,6 +173,8 @@ class _ShipRun:
             self._state = "waiting"
         what, why = (self._rewrite(text)[:_MAX_TEXT_CHARS] for text in (error.what, error.why))
         self._trouble = Trouble(what=what, why=why, code=code)
+        if error.what == NO_BUILDER:
+            self._trouble = Trouble(what=NO_BUILDER, why=why, fix=fix, is_temporary=True, code=code)
         adapted = ZlayerError(error.what, where=error.where, why=error.why, fix=fix)
         adapted.epilogue = error.epilogue
         return adapted
