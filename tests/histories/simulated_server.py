@@ -216,6 +216,7 @@ class Server:
             state_backup=str,
             data=data.schedule.summary,
             standbys=data.standbys.list,
+            changed_data=data.ways_back.summarize if data.ways_back else lambda _deployments, _name: "",
             finders=[plans.find_unmounted, plans.unused.find_problems] if (plans := data.recovery_plans) else (),
         )
         self.problems = Problems(tables, cache, self.deployments, sources, clock)

@@ -8,9 +8,12 @@ from histories import updates
 from histories.simulated_server import CONFIG
 from histories.virtual_time import VirtualLoop
 from zlayer.base.aio import supervise
+from zlayer.config import NoticeLimits
 from zlayer.control.rollout import deployment_core
 from zlayer.data.updates import update_backups, way_back_core
 from zlayer.model.storage.data import DataBackup
+from zlayer.observability.notifications.message import create_message
+from zlayer.observability.notifications.notices_core import News, update_problems
 
 SEEDS = range(12)
 
@@ -60,3 +63,20 @@ def test_without_a_schedule_old_backups_before_updates_expire_and_a_users_own_st
     with asyncio.Runner(loop_factory=VirtualLoop) as runner, updates.without_checks():
         (newest, _, _, own), left = runner.run(play())
     assert left == [newest, own]
+
+
+def test_the_message_about_a_failed_migration_names_the_database_and_the_way_back() -> None:
+    async def play() -> str:
+        history = updates.History(0, has_field=True)
+        world = history.world
+        await world.start()
+        for version, fault in ((1, ""), (2, "release")):
+            await history.deploy(version, fault)
+            await world.sleep(60.0)
+        now = world._clock.now()
+        problems = update_problems({}, world._server.problems.observe(), now, NoticeLimits())
+        await world.stop()
+        return create_message("server", [News("deploy/shop", "new", now)], problems, now).text
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner, updates.without_checks():
+        assert "may have changed the database db. For the way back: zlayer why shop\n" in runner.run(play())

@@ -34,6 +34,7 @@ def build_problems(
         standbys=data.standbys.list,
         unsent=notices.problem,
         own_report=node.agent.stats.read_findings,
+        changed_data=data.ways_back.summarize if data.ways_back else lambda _deployments, _name: "",
         finders=[
             *([data.listings.find_forks] if data.listings else ()),
             *([data.recovery_plans.find_unmounted] if data.recovery_plans else ()),

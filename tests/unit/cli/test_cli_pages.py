@@ -12,6 +12,8 @@ from click.testing import CliRunner, Result
 from rig.api.fake_api import ANSWERS, NOW, answering, first_release_answers, later_release_answers
 
 from zlayer.cli.main import cli
+from zlayer.cli.status.overview import findings_of
+from zlayer.cli.status.summary import _finding_lines
 from zlayer.client.api_client import ApiError
 from zlayer.errors import InvalidError
 from zlayer.model.api import SettingView
@@ -136,3 +138,10 @@ def test_status_shows_the_way_back_after_a_failed_migration(tmp_path: Path, word
     }
     with answering(tmp_path / "api", {**ANSWERS, **answers}):
         assert "shop:\nThe new code may have changed the database db.\n" in run(tmp_path / "api", words).stderr
+
+
+def test_status_explains_a_failed_migration_by_the_log_of_its_job() -> None:
+    failed = ProblemView(kind="deploy", subject="shop", severity="error", summary="failed", command="zlayer why shop")
+    job = ProblemView(kind="job", subject="shop/web-release", severity="warning", summary="failed", part_of=failed.id)
+    (finding,) = findings_of(ProblemList(problems=(failed, job)))
+    assert "last line: of shop/web-release\n" in _finding_lines(finding, lambda target: f"of {target}")

@@ -59,6 +59,7 @@ class Finding(msgspec.Struct, frozen=True):
     is_advice: bool = False  # nothing fails now
     fix: str = ""  # what to do, if `command` only shows more
     effects: str = ""  # the problems that are parts of this one
+    log_of: str = ""  # the job whose log explains the problem; empty: the log of `name` does
 
 
 def render_overview(before: ClusterState, now: ClusterState) -> str:
@@ -148,6 +149,7 @@ def _finding(problem: ProblemView, parts: Sequence[ProblemView]) -> Finding:
         is_advice=is_advice,
         fix=problem.fix,
         effects=_describe_effects(parts),
+        log_of=next((part.subject for part in parts if (problem.kind, part.kind) == ("deploy", "job")), ""),
     )
 
 

@@ -107,7 +107,7 @@ def _finding_lines(finding: Finding, read_last_line: Callable[[str], str]) -> st
     text = finding.text if finding.is_listed else text
     is_explained = finding.command.startswith("zlayer why ")
     details = {
-        "last line: ": read_last_line(finding.name) if is_explained else "",
+        "last line: ": read_last_line(finding.log_of or finding.name) if is_explained else "",
         "": finding.effects,
         "try: ": finding.fix or finding.command,
         "more: ": finding.command if finding.fix and finding.command not in finding.fix else "",

@@ -34,6 +34,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     condition: str = ""
     concurrent: str = ""
     concurrent_service: str = ""
+    consequence: str = ""  # sentences that messages add to the cause; `status` and `why` show the whole way back
     keeps_entry: bool = False  # with `part_of`: webhooks get it as an entry of its own, in the message of its cause
 
     @property

@@ -10,7 +10,7 @@ from zlayer.base.clock import Clock
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.finder_core import find_problems
 from zlayer.control.problems.history_core import Records, list_problems, update_history
-from zlayer.control.problems.kinds_core import Finding, Observation, Problem
+from zlayer.control.problems.kinds_core import Finding, Observation, Problem, problem_id
 from zlayer.control.problems.paths_core import find_originals
 from zlayer.control.status.status import Deployments
 from zlayer.errors import RecordUnreadableError
@@ -33,6 +33,8 @@ class ProblemSources(msgspec.Struct, frozen=True, kw_only=True):
     unsent: Callable[[], str] = str  # which addresses for messages cannot be reached
     # This server's own report, from memory: on a full disk it cannot be stored
     own_report: Callable[[], NodeStats | None] = lambda: None
+    # Which data the deployment's failed update may have changed, as sentences; empty: none
+    changed_data: Callable[[Deployments, str], str] = lambda _deployments, _name: ""
     finders: Sequence[Callable[[], Iterable[Finding]]] = ()  # must not block
 
 
@@ -57,7 +59,7 @@ class Problems:
         """Run all finders."""
         further = chain.from_iterable(finder() for finder in self._sources.finders)
         try:
-            return find_problems(self._read_status(), self._clock.now(), further)
+            return self._with_changed_data(find_problems(self._read_status(), self._clock.now(), further))
         except RecordUnreadableError as exc:
             summary = f"{exc.what}, so backups or deploys may have stopped, and other problems are not found"
             problem = Problem(
@@ -86,6 +88,16 @@ class Problems:
     def forget(self) -> None:
         """Use the stored history again, which another server may continue."""
         self._remembered = None
+
+    def _with_changed_data(self, observation: Observation) -> Observation:
+        """Warn in each message about a failed update, since "rolled back" sounds as if the data were, too."""
+        problems = dict(observation.problems)
+        for failed in (one for one in observation.problems.values() if one.kind == "deploy" and not one.is_silent):
+            consequence = self._sources.changed_data(self._deployments, failed.deployment)
+            for key in (failed.id, failed.part_of, problem_id("push", failed.subject)):
+                if key in problems and problems[key].deployment == failed.deployment:
+                    problems[key] = msgspec.structs.replace(problems[key], consequence=consequence)
+        return msgspec.structs.replace(observation, problems=problems)
 
     def _history(self) -> Records:
         if self._remembered is not None:

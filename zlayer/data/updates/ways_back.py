@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from zlayer.base.clock import Clock
 from zlayer.control.rollout.attempts_core import Attempt, find_base, list_attempts, list_started
+from zlayer.control.status.status import Deployments
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.updates.way_back_core import Stored, Trouble, plan_way_back
 from zlayer.model.api import DeploymentProgress
@@ -57,6 +58,14 @@ class WaysBack:
         """See `plan_way_back`."""
         stored = {one.name: self._read_stored(trouble.spec.name, one.name) for one in trouble.data_services}
         return plan_way_back(trouble, stored, files)
+
+    def summarize(self, deployments: Deployments, name: str) -> str:
+        """Return for a notification which data a failed update may have changed; empty: none."""
+        trouble = self.find_trouble(deployments.record(name), deployments.history(name), deployments.progress(name))
+        if trouble is None or (way := self.describe(trouble, {})) is None:
+            return ""
+        purpose = "the way back" if way.data else "more"
+        return f"{way.summary[0].upper()}{way.summary[1:]}. For {purpose}: zlayer why {name}"
 
     def _read_stored(self, deployment: str, service: str) -> Stored:
         key = service_key(deployment, service)

@@ -83,7 +83,7 @@ def _while_unknown(before: OpenProblem, now: float) -> OpenProblem:
 
 def _update_present(before: OpenProblem | None, problem: Problem, now: float, limits: NoticeLimits) -> OpenProblem:
     since = min(problem.since if problem.since is not None else now, now)
-    cause = without_output(problem.cause)
+    cause = ". ".join(filter(None, (without_output(problem.cause), problem.consequence)))
     is_known = before is not None and before.occurrence == problem.occurrence
     if before is not None and is_known and before.resolved_at is None:
         services = tuple(sorted({*before.services, *problem.services}))  # a lost node's services move to other nodes
