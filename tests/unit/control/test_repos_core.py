@@ -207,3 +207,9 @@ def test_a_push_that_loses_its_builder_each_time_is_given_up() -> None:
         if (repo := follow_core.note_head(repo, HEAD, DEPLOYED, now)).is_running:
             repo, repeats = fail_without_builder(repo, now), repeats + 1
     assert repeats == follow_core.MAX_BUILDER_REPEATS
+
+
+def test_the_warning_of_a_push_about_a_missing_node_is_left_to_the_standbys_own_problem() -> None:
+    texts = ("the standby of service db waits for a second node: zlayer token create", "another")
+    repo = replace(REPO, head=HEAD, attempt=Attempt(commit=HEAD, state="succeeded", at=5.0, warnings=texts))
+    assert [one.cause for one in list_warnings(repo, replace(DEPLOYED, commit=HEAD[:7]))] == ["another"]

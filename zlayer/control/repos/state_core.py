@@ -8,6 +8,7 @@ from zlayer.control.repos.follow_core import Deployed, is_followed, is_same_comm
 from zlayer.model.repos.api import PUSH_IS_ROOT, RepoState, RepoView, RunView
 from zlayer.model.repos.git_core import list_fingerprints
 from zlayer.model.repos.records import Attempt, RepoRecord, Run, short_commit
+from zlayer.model.storage.standbys import NEEDS_SECOND_NODE
 
 PUSH = "push"
 PUSH_WARNING = "push-warning"
@@ -117,13 +118,15 @@ def find_repo_problems(repo: RepoRecord, deployed: Deployed | None) -> Iterator[
         )
     elif repo.is_running:
         yield Undecided(PUSH, repo.name)
-    if attempt is not None and attempt.warnings and is_same_commit(deployed.commit, attempt.commit):
-        count = "a warning" if len(attempt.warnings) == 1 else f"{len(attempt.warnings)} warnings"
+    # A standby has its own problem, which ends when a node has joined
+    warnings = [text for text in attempt.warnings if NEEDS_SECOND_NODE not in text] if attempt is not None else []
+    if attempt is not None and warnings and is_same_commit(deployed.commit, attempt.commit):
+        count = "a warning" if len(warnings) == 1 else f"{len(warnings)} warnings"
         yield Problem(
             kind=PUSH_WARNING,
             subject=repo.name,
             summary=f"{short_commit(attempt.commit)} was deployed to {repo.name} with {count}",
-            cause="; ".join(attempt.warnings),
+            cause="; ".join(warnings),
             command=f"zlayer repo logs {repo.name}",
             deployment=repo.name,
             services=services,

@@ -25,7 +25,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
 from zlayer.model.fencing_core import has_fence, has_streaming_standby
 from zlayer.model.node import describe_mismatch
-from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord, StandbyView
+from zlayer.model.storage.standbys import NEEDS_SECOND_NODE, TAKING_OVER, StandbyRecord, StandbyView
 from zlayer.model.storage.written_data import runs_postgres
 from zlayer.store import CLUSTER, Record, absent, allocation_spec, replica_views, service_key
 
@@ -92,7 +92,7 @@ class Standbys:
                 if sum(has_fence(node) and not describe_mismatch(node, service.placement) for node in nodes) < 2
             )
         return tuple(
-            f"the standby of service {name} waits for a second node: zlayer token create"
+            f"the standby of service {name} {NEEDS_SECOND_NODE}: zlayer token create"
             for name, service in asked.services.items()
             if service.standby is not None
         )

@@ -11,6 +11,7 @@ from zlayer.model.ids import NodeId
 # copied: a regular copy of the volumes, which does not take over automatically
 StandbyState = Literal["waiting", "building", "streaming", "interrupted", "promoting", "switching", "copied"]
 TAKING_OVER: frozenset[StandbyState] = frozenset({"promoting", "switching"})
+NEEDS_SECOND_NODE = "waits for a second node"  # in the warning of a deploy
 
 
 class LogMark(msgspec.Struct, frozen=True, kw_only=True):
