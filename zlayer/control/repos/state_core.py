@@ -8,6 +8,7 @@ from zlayer.control.repos.follow_core import Deployed, is_followed, is_same_comm
 from zlayer.model.repos.api import PUSH_IS_ROOT, RepoState, RepoView, RunView
 from zlayer.model.repos.git_core import list_fingerprints
 from zlayer.model.repos.records import Attempt, RepoRecord, Run, short_commit
+from zlayer.model.storage.standbys import NEEDS_SECOND_NODE
 
 PUSH = "push"
 PUSH_WARNING = "push-warning"
@@ -35,8 +36,7 @@ def judge_repo(repo: RepoRecord, deployed: Deployed | None) -> Verdict:
     if repo.is_disconnected:
         return Verdict("not-followed", f"an admin has disconnected {repo.name}. To follow it again: {deploy}")
     if not is_followed(repo, deployed):
-        cause = "the cluster was restored, or the deployment was made again"
-        return Verdict("not-followed", f"pushes to {repo.branch} are not deployed to {repo.name}", cause, deploy)
+        return _judge_unfollowed(repo, "the cluster was restored, or the deployment was made again")
     if (trouble := repo.poll_trouble) is not None:
         summary = f"{repo.name} gets no pushes: {trouble.what}"
         return Verdict("unreadable", summary, trouble.why, trouble.fix or deploy, repo.poll_trouble_since)
@@ -96,10 +96,12 @@ def describe_run(run: Run) -> RunView:
 
 
 def find_repo_problems(repo: RepoRecord, deployed: Deployed | None) -> Iterator[Finding]:
-    """Yield a warning for a push that has failed or waits, and one for the warnings of a deployed push."""
-    if deployed is None or not repo.is_deployed or not repo.url:
+    """Yield a warning for pushes that fail, wait or are not followed, and one for the warnings of a deployed push."""
+    if deployed is None or not repo.url:
         return
     verdict, attempt = judge_repo(repo, deployed), repo.attempt
+    if verdict.state == "new" and not repo.is_running:  # the app may work all the same, as after `zlayer job run`
+        verdict = _judge_unfollowed(repo, "no run of the repository has succeeded yet")
     services = tuple(f"{repo.name}/{name}" for name in deployed.services)
     yield Good(PUSH, repo.name)
     if verdict.command:
@@ -116,19 +118,26 @@ def find_repo_problems(repo: RepoRecord, deployed: Deployed | None) -> Iterator[
         )
     elif repo.is_running:
         yield Undecided(PUSH, repo.name)
-    if attempt is not None and attempt.warnings and is_same_commit(deployed.commit, attempt.commit):
-        count = "a warning" if len(attempt.warnings) == 1 else f"{len(attempt.warnings)} warnings"
+    # A standby has its own problem, which ends when a node has joined
+    warnings = [text for text in attempt.warnings if NEEDS_SECOND_NODE not in text] if attempt is not None else []
+    if attempt is not None and warnings and is_same_commit(deployed.commit, attempt.commit):
+        count = "a warning" if len(warnings) == 1 else f"{len(warnings)} warnings"
         yield Problem(
             kind=PUSH_WARNING,
             subject=repo.name,
             summary=f"{short_commit(attempt.commit)} was deployed to {repo.name} with {count}",
-            cause="; ".join(attempt.warnings),
+            cause="; ".join(warnings),
             command=f"zlayer repo logs {repo.name}",
             deployment=repo.name,
             services=services,
             since=attempt.at,
             is_silent=True,
         )
+
+
+def _judge_unfollowed(repo: RepoRecord, cause: str) -> Verdict:
+    summary = f"pushes to {repo.branch} are not deployed to {repo.name}"
+    return Verdict("not-followed", summary, cause, f"zlayer repo deploy {repo.name}")
 
 
 def _describe_behind(repo: RepoRecord, deployed: Deployed) -> str:
@@ -146,4 +155,8 @@ def _judge_attempt(repo: RepoRecord, attempt: Attempt, deployed: Deployed) -> Ve
     summary, cause = f"{_describe_behind(repo, deployed)}: {what}", trouble.why if trouble is not None else ""
     if attempt.state == "waiting":
         return Verdict("waiting", summary, cause, f"zlayer repo deploy {repo.name}", attempt.at)
+    if trouble is not None and trouble.lacks_builder and trouble.fix:
+        if attempt.retry_at is not None:
+            cause += ". The push is repeated when a builder answers"
+        return Verdict("failed", summary, cause, trouble.fix, attempt.at)
     return Verdict("failed", summary, cause, f"zlayer repo logs {repo.name}", attempt.at)
