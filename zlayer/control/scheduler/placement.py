@@ -3,6 +3,7 @@
 import logging
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 
 import msgspec
 
@@ -14,6 +15,7 @@ from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.scheduler.free_memory_core import FreeMemory
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, PlacementResult, place_on, takes_place
+from zlayer.control.scheduler.restore_room import RestoreRoom
 from zlayer.control.scheduler.surplus import Surplus
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
@@ -89,6 +91,7 @@ class Scheduler:
         self._config = config
         self._occupancy = Occupancy(tables, cache, config.scheduler)
         self._surplus = Surplus(tables, cache)
+        self._restore_room = RestoreRoom(tables, cache, self._occupancy)
         self._has_waiting = False
         self._changed: Wakeup = cache.changed(
             tables.allocations,
@@ -114,6 +117,7 @@ class Scheduler:
         """Place every allocation that can be placed now."""
         if self._cache.is_stale:
             return
+        await self._restore_room.stop_waiters(self._clock.now())
         decisions = self.decide()
         self._has_waiting = any(decision.result.node is None for decision in decisions)
         if self._has_waiting and any(node.is_arriving for node in read_reports(self._cache, self._tables)):
@@ -154,7 +158,8 @@ class Scheduler:
         batch = [_expect_memory(one, memory) if one.id in added else one for one in pending]
         batch = [msgspec.structs.replace(one, is_heir=True) if self._is_heir(one) else one for one in batch]
         batch = self._order_by_need(batch, added, volumes)
-        results = place_on(self._occupancy.update(), batch, volumes, busy, memory.node_bytes)
+        place = partial(place_on, volumes=volumes, busy=busy, available_bytes=memory.node_bytes)
+        results = self._restore_room.place(batch, waiting, place, now)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
             for replica, result in zip(batch, results, strict=True)

@@ -7,15 +7,19 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.admission.missing_data import MissingWrites
+from zlayer.control.scheduler.awaited_room import find_dependents, list_awaited, list_placed_waiters
+from zlayer.control.scheduler.node_index_core import NodeIndex
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, place_on
+from zlayer.control.scheduler.room_advice import advise_stops, find_services_to_stop
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.missing_data_core import RESTORE_ALL
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeKey, bound_volumes, has_replica, volume_name
-from zlayer.store import Tables, WatchCache, service_key
+from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 
 class RemovedVolumes:
@@ -102,14 +106,27 @@ class RemovedVolumes:
             for user in strictest
             for number in sorted(set(self._list_lost(user).values()))
         ]
-        index = Occupancy(self._tables, self._cache, self._config.scheduler).update()
+        cache, tables = self._cache, self._tables
+        occupancy = Occupancy(tables, cache, self._config.scheduler)
         homes = {key: node for key, node in self._homes.items() if key not in self._lost}
-        for replica, result in zip(pending, place_on(index, pending, homes, {}), strict=True):
+        # The scheduler stops the replicas that only wait, if their room is needed
+        dependents = find_dependents(cache, tables, list_awaited(cache, tables))
+        leaving = {allocation.id for allocation in list_placed_waiters(cache, tables, dependents)}
+        views = (view for own in replica_views(cache, tables).values() for view in own if view.silent_since is None)
+        leaving |= {view.allocation.id for view in views if view.allocation.desired == "stopped"}
+
+        def fits(index: NodeIndex) -> bool:
+            return all(result.node is not None for result in place_on(index, pending, homes, {}))
+
+        with occupancy.without(leaving) as index:
+            results = place_on(index, pending, homes, {})
+        for replica, result in zip(pending, results, strict=True):
             if result.node is None:
+                fix = "add a node, or deploy it with another `placement`; then repeat this"
+                if services := find_services_to_stop(cache, tables, occupancy, fits, leaving):
+                    fix = f"add a node and repeat this, or make room: {advise_stops(services, RESTORE_ALL)}"
                 raise ConflictError(
-                    f"no node can take {self._spec.name}/{replica.service.name}",
-                    why=result.why,
-                    fix="add a node, or deploy it with another `placement`; then repeat this",
+                    f"no node can take {self._spec.name}/{replica.service.name}", why=result.why, fix=fix
                 )
             homes |= dict.fromkeys(
                 bound_volumes(replica.service, self._spec.key, replica.replica, self._lost), result.node
