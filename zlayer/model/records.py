@@ -111,6 +111,8 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     releases: tuple[str, ...] = ()  # of a restart: the jobs that it runs
     # The services and jobs whose program has started in the revision before this one, each with a time before that
     started_before: dict[str, float] = {}
+    # It was current in a restored state. It may have been in use before the loss, so no automatic roll-back undoes it
+    is_recovered: bool = False
 
     @property
     def file(self) -> str:

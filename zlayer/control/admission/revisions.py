@@ -23,6 +23,7 @@ from zlayer.control.admission.edits_core import find_note
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
 from zlayer.control.admission.missing_data import list_missing
 from zlayer.control.admission.previews_core import check_preview
+from zlayer.control.admission.revived_core import add_revived
 from zlayer.control.admission.senders import (
     Submission,
     add_consents,
@@ -401,6 +402,7 @@ def roll_back_revision(
     if existing.record != record:
         return Change(answer=False)
     failed, good = record.revision, _keep_logins(stored, good, record, has_failed=True)
+    why = add_revived(why, meaning.fix if meaning is not None else "", record.spec, good.spec)
     planned = plan_admission(
         good.spec, existing, stored.now, stored.config, rolled_back_from=failed, restores=good.revision, because=why
     )

@@ -42,6 +42,7 @@ def upkeep(
     used = {view.allocation.revision for view in views} | {record.revision}
     used.add(max((number for number, revision in revisions.items() if revision.good), default=0))
     used.add(max((number for number, revision in revisions.items() if has_worked(revision)), default=0))
+    used.add(find_recovered(record, revisions) or 0)
     used |= {rollout.data_revision for rollout in rollouts.values()}
     if len(revisions) > limits.keep_revisions:
         used |= list_needed_revisions(revisions)
@@ -100,6 +101,14 @@ def last_good(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord])
     """Return the newest good revision before the current one: the rollout of its every service finished."""
     good = [revision for number, revision in revisions.items() if revision.good and number < record.revision]
     return max(good, key=lambda revision: revision.revision, default=None)
+
+
+def find_recovered(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> int | None:
+    """Return the revision of a restored state that a roll-back to `last_good` would undo; None: there is none. Only an
+    operator may undo it, also together with later revisions: it may have replaced a leaked key."""
+    good = last_good(record, revisions)
+    undone = (number for number in revisions if good is not None and number > good.revision)
+    return max((number for number in undone if revisions[number].is_recovered), default=None)
 
 
 def wants_canary(service: str, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> bool:

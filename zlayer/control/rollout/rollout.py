@@ -22,7 +22,7 @@ from zlayer.control.replicas.dependencies import progress_of_jobs
 from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
 from zlayer.control.replicas.deploy_order_core import Order, plan_order
 from zlayer.control.rollout.canary_core import apply_canary, canary_decision
-from zlayer.control.rollout.deployment_core import last_good, newly_good, upkeep, wants_canary
+from zlayer.control.rollout.deployment_core import find_recovered, last_good, newly_good, upkeep, wants_canary
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot, snapshot_deployments
 from zlayer.control.rollout.images_core import services_without_image
 from zlayer.control.rollout.rollout_core import (
@@ -237,6 +237,11 @@ class RolloutController:
         good = last_good(snapshot.record.value, snapshot.specs)
         if good is None or next_step.rollout is None:
             return "there is none"
+        if recovered := find_recovered(snapshot.record.value, snapshot.specs):
+            return (
+                f"revision {recovered} came with the restored state, and may have been in use before. "
+                f"To go back all the same: zlayer rollout undo {state.deployment} --to {good.revision}"
+            )
         key, rollout = service_key(snapshot.key, state.service), snapshot.rollouts.get(state.service)
         guard = self._tables.rollouts.compare(rollout or Found(key, None, 0))
         failed = self._tables.rollouts.op_put(key, next_step.rollout)

@@ -2,9 +2,9 @@
 recovery key.
 
 The leader runs `turn` in a loop, which follows the daily backups of the state, each deploy of an uploaded image, each
-change of who has access, and the volumes on other nodes, which outlast this server. Each backup of data calls `copy`,
-so that its target has the secrets and deployments of that time. The uploaded images are copied before the state that
-needs them.
+finished rollout of an app, each change of who has access, and the volumes on other nodes, which outlast this server.
+Each backup of data calls `copy`, so that its target has the secrets and deployments of that time. The uploaded images
+are copied before the state that needs them.
 """
 
 import asyncio
@@ -77,6 +77,7 @@ class StateUploads:
             tables.data_targets,
             tables.image_uploads,
             tables.deployments,
+            tables.revisions,
             tables.volumes,
             tables.lineage,
             tables.state_delays,
@@ -216,11 +217,19 @@ class StateUploads:
         return await self._images[0].list_stored_needed()
 
     def _list_urgent(self) -> object:
-        """Return what must reach the targets at once. A recovery must not bring back a revoked credential, or
-        forget a backup that an earlier recovery has left unused."""
+        """Return what must reach the targets at once. A recovery must not bring back a revoked credential or a
+        replaced secret, or forget a backup that an earlier recovery has left unused."""
         access = [set(self._cache.snapshot(table, partial=True)) for table in self._access]
         unused = {key: stored.value for key, stored in self._cache.snapshot(self._tables.unused_backups).items()}
-        return self._list_homes(), access, unused
+        return self._list_homes(), access, unused, self._list_rolled_out()
+
+    def _list_rolled_out(self) -> object:
+        """Return the newest revision of each app whose rollout has finished."""
+        newest: dict[str, int] = {}
+        for key, stored in self._cache.snapshot(self._tables.revisions).items():
+            if stored.value.good and role_of(stored.value.spec) == "app":
+                newest[key[0]] = max(newest.get(key[0], 0), stored.value.revision)
+        return newest
 
     def _list_homes(self) -> object:
         """Return the nodes of the volumes that are not on this server. A recovery needs no others."""

@@ -15,7 +15,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
-from zlayer.control.rollout.deployment_core import last_good
+from zlayer.control.rollout.deployment_core import find_recovered, last_good
 from zlayer.data.databases.logins_core import (
     PRINT_VARIABLE,
     check_clients,
@@ -281,7 +281,7 @@ class Logins:
         """Go back to the revision whose login the data still has. Without one, the rollouts of the clients fail."""
         kept = self._cache.snapshot(self._tables.revisions).items()
         revisions = {one.value.revision: one.value for key, one in kept if key[0] == record.value.spec.key}
-        good = last_good(record.value, revisions)
+        good = None if find_recovered(record.value, revisions) else last_good(record.value, revisions)
         if record.value.rolled_back_from is not None or (good is None and not name):  # clients have nothing to wait for
             await self._note(record, name, None, why, "error")
         elif good is None:

@@ -124,6 +124,7 @@ async def adapt_state(
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         repos = [tables.repos.op_put(one.key, after_recovery(one.value, now)) for one in await tables.repos.all()]
         await _write(store, repos, 1)  # their kept files may fill a transaction
+        await _write(store, await _mark_recovered(tables), 1)  # a spec may fill a transaction
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)
@@ -150,6 +151,16 @@ async def adapt_state(
         moved_target=moved_target,
         with_other_files=tuple(map(describe_mount, prepared)),
     )
+
+
+async def _mark_recovered(tables: Tables) -> list[Operation]:
+    """Mark the current revisions: the state may be from the middle of a rollout that has finished since."""
+    current = {(record.key[0], record.value.revision) for record in await tables.deployments.all()}
+    return [
+        tables.revisions.op_put(record.key, msgspec.structs.replace(record.value, is_recovered=True))
+        for record in await tables.revisions.all()
+        if (record.key[0], record.value.revision) in current
+    ]
 
 
 async def _skip_past_runs(tables: Tables, now: float) -> list[Operation]:
