@@ -68,8 +68,8 @@ DEPLOY = medians("lifecycle-compose", "stack-deploy", "compose")
 STACK_MEMORY = medians("lifecycle-compose", "stack-idle-memory", "compose")
 BESIDE_IMAGES = medians("visitors", "chromium-images", "haproxy", "caddy", "nginx")
 SMALL_REQUEST = medians("proxy", "tls13-128", "nginx-1.26")
-WAVES = medians("scaling", "waves-seconds", "knative-100-model", "hpa-model")
-OWN_COST, KNATIVE_COST = medians("scaling", "waves-replica-seconds", "knative-100-model")
+WAVES = medians("scaling", "waves-seconds", "knative-model", "hpa-model")
+OWN_COST, KNATIVE_COST = medians("scaling", "waves-replica-seconds", "knative-model")
 HALF_LOAD, OVERLOAD = (medians("scaling-sites", f"sites-{load}-p95", "haproxy-backup") for load in ("half", "overload"))
 SITES = (HALF_LOAD[0], OVERLOAD[0], HALF_LOAD[1], OVERLOAD[1])
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
@@ -79,8 +79,8 @@ QUOTES = [
     ("README.md", "| {:.1f} s | Docker Compose with Traefik: {:.1f} s |".format(*DEPLOY)),
     ("README.md", "| {:.0f} MB | Docker Compose with Traefik: {:.0f} MB |".format(*STACK_MEMORY)),
     ("README.md", quoted_faults()),
-    ("README.md", "| {:.1f} s | models of Knative at 100 % utilization: {:.1f} s".format(*WAVES[:2])),
-    ("README.md", f"with {100 * (1 - KNATIVE_COST / OWN_COST):.0f} % fewer replica-seconds"),
+    ("README.md", "| {:.1f} s | models of Knative: {:.1f} s".format(*WAVES[:2])),
+    ("README.md", f"with {100 * (KNATIVE_COST / OWN_COST - 1):.0f} % more replica-seconds"),
     ("README.md", f"and Kubernetes' HPA: {WAVES[2]:.0f} s |"),
     ("README.md", "| {:.0f} ms; {:.0f} ms | haproxy with far backups: {:.0f} ms; {:,.0f} ms |".format(*SITES)),
     ("README.md", "| {:.2f} s | haproxy: {:.1f} s; Caddy: {:.1f} s; nginx: {:.1f} s |".format(*BESIDE_IMAGES)),
