@@ -126,8 +126,10 @@ async def test_its_backup_can_be_restored_on_a_new_machine(sample: Sample, tmp_p
     written = {key: value.encode() for _, key, value, _, _, lease, _ in rows if not lease}
     assert len(written) > 40
     for key, value in written.items():
-        # `status/` describes replicas of the old machine, which do not run here
-        assert key.startswith("status/") or restored[key] == value
+        if key.startswith("revisions/"):  # the current ones get `is_recovered`
+            assert keeps(json.loads(restored[key]), json.loads(value))
+        elif not key.startswith("status/"):  # it describes replicas of the old machine, which do not run here
+            assert restored[key] == value
 
 
 @pytest.mark.parametrize("file", BACKUPS, ids=lambda path: path.stem)
