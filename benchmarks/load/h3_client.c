@@ -12,7 +12,7 @@
     "%DISABLE_TLS13_COMPAT_MODE:NORMAL:-VERS-ALL:+VERS-TLS1.3:-CIPHER-ALL:+AES-128-GCM:-GROUP-ALL:+GROUP-X25519"
 
 enum {
-    PACKET_BYTES = 1472, /* as on Ethernet, not as on loopback */
+    PACKET_BYTES = 1472, /* the largest UDP payload on Ethernet; loopback would allow more */
     ID_BYTES = 8,
     PARTS = 16,
     READS_AT_ONCE = 16,

@@ -38,7 +38,7 @@ class RestoreRoom:
         # Services whose waiting replicas get no node. They stay here until the restores end: otherwise a replica
         # could be placed and stopped in turns.
         self._held: set[ServiceKey] = set()
-        self._stops: dict[AllocationId, tuple[float, Sequence[str]]] = {}  # when it was searched, and the result
+        self._stops: dict[AllocationId, tuple[float, Sequence[str]]] = {}  # search time, services to stop
 
     async def stop_waiters(self, now: float) -> None:
         """If an awaited replica does not fit, stop the replicas that only wait for the services with missing data.
