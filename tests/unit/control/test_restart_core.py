@@ -72,6 +72,15 @@ def test_a_crash_soon_after_the_start_is_remembered(ended: ExitRecord, is_counte
     assert due.allocation.crashed_at == ((100.0,) if is_counted else ())
 
 
+@pytest.mark.parametrize(("code", "crashed_at"), [(1, (90.0,)), (139, (90.0, 100.0))])
+def test_failed_starts_in_a_row_are_one_crash(code: int, crashed_at: tuple[float, ...]) -> None:
+    before = msgspec.structs.replace(ALLOCATION, failures=1, crashed_at=(90.0,))
+    ended = ExitRecord(code=code, at=100.0, cause="ended")
+    due = after(before, msgspec.structs.replace(EXITED, exit=ended, started_at=95.0))
+    assert due is not None
+    assert due.allocation.crashed_at == crashed_at
+
+
 def test_the_second_restart_waits() -> None:
     due = after(msgspec.structs.replace(ALLOCATION, failures=1))
     assert due is not None

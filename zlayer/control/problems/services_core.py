@@ -259,7 +259,7 @@ def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the services whose present replicas were killed three times in the last hour, and since the last deploy,
     which may have raised their limits. Visitors notice that only if there is no second replica.
 
-    Exits soon after a start are only a warning: a database that starts late causes them, too."""
+    Crashes soon after a start are only a warning."""
     for name, service in status.services():
         records = status.records.get(service.deployment)
         if records is None:

@@ -21,12 +21,13 @@ import msgspec
 
 from zlayer.base.units import format_rounded_duration
 from zlayer.config import RestartLimits
-from zlayer.model.allocation import BY_THE_MACHINE, Allocation, AllocationStatus, AllocationView
+from zlayer.model.allocation import BY_THE_MACHINE, Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import Service
 from zlayer.model.storage.host_folders import data_volume_names
 
 _MAX_DOUBLINGS = 16  # stays below any cap; higher powers of two would overflow the float
 _STARTED_S = 30.0  # an earlier exit is a failed start, for example because the database is not up yet
+_SIGNAL_CODES = 128  # a higher exit code is this plus the number of the signal that has ended the process
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -102,9 +103,18 @@ def next_attempt(
     ended = status.exit
     if ended is None or ended.oom_killed or (not by_machine and ran_s >= _STARTED_S and ended.code != 0):
         updated = msgspec.structs.replace(updated, killed_at=(*allocation.killed_at[-2:], ended_at))
-    elif ended.cause == "ended" and ended.code != 0:
+    elif _is_further_crash(ended, updated):
         updated = msgspec.structs.replace(updated, crashed_at=(*allocation.crashed_at[-2:], ended_at))
     return Restart(updated, why, delay_s)
+
+
+def _is_further_crash(ended: ExitRecord, allocation: Allocation) -> bool:
+    """Return whether an exit soon after the start counts as a crash. `allocation` includes it in `failures`.
+
+    Failed starts in a row count once: they have one cause, such as a database that starts late or a wrong setting."""
+    if ended.cause != "ended" or ended.code == 0:
+        return False
+    return allocation.failures == 1 or (ended.code or 0) > _SIGNAL_CODES
 
 
 def late_restart_at(view: AllocationView, service: Service, limits: RestartLimits) -> float | None:
