@@ -59,8 +59,8 @@ install_compiler() {
 install_http3() {
   version=$(apt-cache policy libngtcp2-dev | sed -n 's/^ *Candidate: \([0-9]\)/\1/p')
   dpkg --compare-versions "${version:-0}" ge 1.11 || return 0
-  step "the libraries of HTTP/3 cannot be installed" "apt-get install libngtcp2-dev libnghttp3-dev" \
-    apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S libngtcp2-dev libnghttp3-dev
+  apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S libngtcp2-dev libnghttp3-dev >>"$log" 2>&1 ||
+    echo "warning: apt cannot install libngtcp2-dev and libnghttp3-dev, so the proxy is compiled without HTTP/3; see $log" >&2
 }
 
 pip() { "$environment/bin/python3" -m pip --disable-pip-version-check --no-cache-dir --no-input "$@"; }

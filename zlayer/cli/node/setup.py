@@ -7,13 +7,14 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
 from zlayer.cli.confirm import confirm
-from zlayer.cli.node.packages import install_commands, install_environment, missing_requirements
-from zlayer.errors import MissingToolError, PermissionLackingError, ProcessFailedError, TimedOutError
+from zlayer.cli.node.packages import FOR_REPOS, Requirement, install_commands, install_environment, missing_requirements
+from zlayer.errors import MissingToolError, PermissionLackingError, ProcessFailedError, TimedOutError, ZlayerError
 
 APT_LOCKS = (Path("/var/lib/dpkg/lock-frontend"), Path("/var/lib/apt/lists/lock"))
 APT_WAIT_S = 600.0  # a new server installs its updates at the first boot
@@ -41,6 +42,26 @@ def setup(yes: bool, only_print: bool, unit: bool) -> None:
     if not missing:
         click.echo("nothing is missing; see also: zlayer doctor")
         return
+    needed = [requirement for requirement in missing if requirement not in FOR_REPOS]
+    try:
+        _offer_installation(missing, yes=yes, only_print=only_print)
+    except (ZlayerError, click.UsageError) as exc:
+        # A node works without the programs for repositories, so their lack must not end an installation or upgrade
+        if needed == missing or (needed and not isinstance(exc, ProcessFailedError)):
+            raise
+        if needed:
+            _run(install_commands(needed))
+        names = ", ".join(requirement.name for requirement in missing if requirement in FOR_REPOS)
+        why = exc.what if isinstance(exc, ZlayerError) else "there is no terminal to ask"
+        click.echo(
+            f"warning: `zlayer repo` needs {names}, which this machine lacks: {why}. All other commands work. "
+            "Try: install them, or repeat as root: zlayer setup --yes",
+            err=True,
+        )
+
+
+def _offer_installation(missing: Sequence[Requirement], *, yes: bool, only_print: bool) -> None:
+    """Print the commands that install these packages, ask, and run them. Raises ZlayerError, click.UsageError."""
     commands = install_commands(missing)
     if not commands:
         raise MissingToolError(
@@ -55,6 +76,11 @@ def setup(yes: bool, only_print: bool, unit: bool) -> None:
     if os.geteuid() != 0:
         raise PermissionLackingError("only root can install packages", fix="sudo zlayer setup")
     confirm("Run these commands?", yes=yes)
+    _run(commands)
+
+
+def _run(commands: Sequence[Sequence[str]]) -> None:
+    """Run the commands of a package manager. Raises ProcessFailedError, TimedOutError."""
     for command in commands:
         _wait_for_apt()
         code = subprocess.run(command, check=False, env=install_environment(), stdin=subprocess.DEVNULL).returncode

@@ -263,6 +263,7 @@ FAKE_APT = """#!/bin/sh
 echo "$@" >> "$APT_LOG"
 [ "$1" != update ] || exit "${APT_UPDATE_CODE:-0}"
 [ "$NEEDRESTART_SUSPEND" = 1 ] || exit 99
+case " $* " in *" ${APT_UNKNOWN:-?} "*) exit 100 ;; esac
 exit "$APT_CODE"
 """
 
@@ -275,12 +276,14 @@ def lacking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def setup(folder: Path, *argv: str, code: int = 0, stdout=subprocess.PIPE) -> subprocess.CompletedProcess[str]:
-    """Run `zlayer setup` on a machine without conmon."""
+def setup(
+    folder: Path, *argv: str, code: int = 0, stdout=subprocess.PIPE, before: str = ""
+) -> subprocess.CompletedProcess[str]:
+    """Run `zlayer setup` on a machine without conmon and git. `before`: statements that change that machine."""
     script = (
         "import pathlib, sys; from zlayer.cli.node import packages, setup; packages.MORE_PATH = '';"
         f"setup.APT_LOCKS = (pathlib.Path({str(folder / 'lock')!r}),);"
-        "packages.REQUIREMENTS = packages.REQUIREMENTS[1:2]; from zlayer.cli.main import main; main()"
+        f"packages.REQUIREMENTS = packages.REQUIREMENTS[1:2]; {before} from zlayer.cli.main import main; main()"
     )
     return subprocess.run(
         [sys.executable, "-c", script, "setup", *argv],
@@ -339,6 +342,45 @@ def test_a_dead_repository_does_not_end_the_setup(lacking: Path, monkeypatch: py
 def test_a_failed_install_is_a_failure(lacking: Path) -> None:
     done = setup(lacking, "--yes", code=100)
     assert (done.returncode, "exited with 100" in done.stderr) == (1, True)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("argv", "obstacle"),
+    [
+        pytest.param(["--yes"], "", id="no mirror"),
+        pytest.param([], "", id="no terminal"),
+        pytest.param(["--yes"], "setup.os.geteuid = lambda: 1000;", id="not root"),
+        pytest.param(["--yes"], "setup.os.environ['PATH'] = '/nonexistent';", id="no package manager"),
+    ],
+)
+def test_a_node_that_lacks_only_git_gets_a_warning(lacking: Path, argv: list[str], obstacle: str) -> None:
+    """install.sh runs `setup --yes` in each upgrade, and ends if that fails."""
+    complete = (
+        "packages.REQUIREMENTS = (); packages.find = lambda one: None if one in packages.FOR_REPOS else one.name;"
+    )
+    done = setup(lacking, *argv, code=100, before=complete + obstacle)
+    assert (done.returncode, "warning: `zlayer repo` needs git, git-lfs, ssh" in done.stderr) == (0, True)
+
+
+@pytest.mark.root
+def test_a_mirror_without_git_lfs_does_not_end_the_setup(lacking: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("APT_UNKNOWN", "git-lfs")
+    done = setup(lacking, "--yes")
+    assert (done.returncode, "warning: `zlayer repo` needs" in done.stderr) == (0, True)
+    assert (lacking / "log").read_text().splitlines()[-1].endswith("conmon")
+
+
+def test_the_compilation_continues_without_the_libraries_of_http3(lacking: Path) -> None:
+    """The package lists of a node that has all other packages may be too old for the mirror."""
+    functions = (ROOT / "packaging/release/compile.sh").read_text().partition("\ncommand -v apt-get")[0]
+    fakes = "apt-cache() { echo '  Candidate: 1.11.0-1'; }; dpkg() { :; }"
+    script = f'{functions}\n{fakes}\n: >"$log"; install_http3'
+    log = lacking / "build.log"
+    env = {"PATH": f"{lacking}:/usr/bin:/bin", "APT_LOG": str(lacking / "log"), "APT_UNKNOWN": "libngtcp2-dev"}
+    argv = ["bash", "-c", script, ROOT / "packaging/release/compile.sh", lacking, log]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=20, env=env | {"NEEDRESTART_SUSPEND": "1"})
+    assert (done.returncode, "without HTTP/3" in done.stderr) == (0, True)
 
 
 def test_uninstall_without_a_terminal_needs_yes(tmp_path: Path) -> None:
