@@ -3,8 +3,10 @@ serves.
 """
 
 import asyncio
+import errno
 import logging
 import os
+import socket
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -143,6 +145,8 @@ class Delivery:
         self._sent = None  # unknown until the answer comes: a lost answer does not undo the snapshot
         offering = {(listener.address, listener.port) for listener in fitting.listeners if listener.offers_http3}
         former = self.quic_ports | self.draining_quic_ports if self._serves_http3 else frozenset()
+        if self.applied is None and self._serves_http3 and counters.thread_totals()["h3_open"] > 0:
+            former = _find_bound_quic_ports(fitting)  # the last control process may have left some to drain
         self.draining_quic_ports = former - offering
         try:
             reply = await self._send_with_hints(fitting, counters)
@@ -335,3 +339,18 @@ class Delivery:
         certificates, draining = self._certificates, self.draining_quic_ports
         block = encode(routing, backend_slots, endpoint_slots, limits, certificates, names, local_range, draining)
         return _Encoded(block, backends, backend_slots, endpoints, endpoint_slots)
+
+
+def _find_bound_quic_ports(routing: Routing) -> frozenset[tuple[str, int]]:
+    """Return address and port of the public TLS listeners whose port is also in use for UDP."""
+    places = ((one.address, one.port) for one in routing.listeners if one.tls and not one.internal)
+    return frozenset(place for place in places if _is_udp_bound(*place))
+
+
+def _is_udp_bound(address: str, port: int) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, port))
+    except OSError as exc:
+        return exc.errno == errno.EADDRINUSE
+    return False

@@ -97,7 +97,8 @@ async def test_turning_http3_off_closes_its_connections_and_its_port(plane: Plan
         other.bind(("127.0.0.1", plane.port))
 
 
-async def test_an_open_request_is_answered_after_http3_was_removed(plane: Plane) -> None:
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_an_open_request_is_answered_after_http3_was_removed(plane: Plane, is_restarted: bool) -> None:
     may_answer = asyncio.Event()
 
     async def answer(_request: Message, writer: asyncio.StreamWriter) -> None:
@@ -114,6 +115,11 @@ async def test_an_open_request_is_answered_after_http3_was_removed(plane: Plane)
             order = client.start(method="POST")
             await client.until(lambda: up.requests)
             await ours.apply(listening(tls_listener(plane.port, served, certificate=HOST)), plane.certificates)
+            if is_restarted:
+                ours.close()
+                ours = DataPlane(plane.folder, ProxyLimits(threads=1), HastyClock(), lambda *_: None)
+                await ours.start()
+                await ours.apply(listening(tls_listener(plane.port, served, certificate=HOST)), plane.certificates)
             await ours.retry_bind()
             may_answer.set()
             assert (await client.finish(order)).body == b"ok"
