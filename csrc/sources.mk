@@ -149,6 +149,7 @@ PROXY_SOURCES = \
     proxy/cache/table.c \
     proxy/cache/transfer.c \
     proxy/client/client.c \
+    proxy/client/congestion.c \
     proxy/client/driver.c \
     proxy/client/frontend_h1.c \
     proxy/client/frontend_h2.c \

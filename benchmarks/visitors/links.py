@@ -67,7 +67,7 @@ def slow_link(
     """Connect two namespaces, and yield the server's address. `folder` gets the log. Raises MeasureError.
 
     The routes of both ends name the congestion control, so the machine's own choice does not matter. With an empty
-    `congestion`, the server's sockets decide.
+    `congestion`, the server's connections start with cubic, as on a distribution, and the server may change that.
     """
     name, near, far = f"link{number}", f"203.0.113.{2 * number + 1}", f"203.0.113.{2 * number + 2}"
     log = folder / f"{name}.log"
@@ -76,7 +76,7 @@ def slow_link(
     with child(["nice", "-n", "-15", load_tool("link"), *map(str, words)], log):
         wait_until(lambda: "ready" in log.read_text(), "the link", log)
         for end, own, other, algorithm in ((server, near, far, congestion), (client, far, near, "cubic")):
-            option = f"congctl {algorithm}" if algorithm else ""
+            option = f"congctl lock {algorithm}" if algorithm else "congctl cubic"
             script = (
                 f"ip addr add {own}/32 dev {name} && ip link set {name} up txqueuelen 5000 && "
                 f"ip route add {other} dev {name} {option} && "

@@ -1,6 +1,6 @@
 """A page of 820 KB in Chromium, on a new connection over 20 Mbit/s and 80 ms, with and without lost packets.
 
-`zlayer` chooses its congestion control itself. For all other contestants, the route of their link names it.
+`zlayer` starts with cubic and switches to BBR itself. For all other contestants, the route of their link names it.
 """
 
 import base64

@@ -105,8 +105,6 @@ def _zlayer(folder: Path, app: App) -> Iterator[Namespaces]:
         with Instance() as node:
             node.extra = ["--allow-host-path", "/usr", "--allow-host-path", str(folder)]
             node.start()
-            # As on a distribution, the default is not BBR. The kernel may not allow cubic as that of a namespace.
-            output_of(node.space.enter(["sysctl", "-qw", "net.ipv4.tcp_congestion_control=reno"]), timeout_s=10)
             node.deploy(deployment("bench", web=web))
             yield node.space
     except AssertionError as exc:

@@ -192,7 +192,7 @@ static int configure_udp(const struct zl_address *address, int fd) {
     return 0;
 }
 
-static bool is_loopback(const struct zl_address *address) {
+bool zl_address_is_loopback(const struct zl_address *address) {
     static const uint8_t LOOPBACK6[16] = {[15] = 1};
     return address->family == 4 ? address->ip[0] == 127 : memcmp(address->ip, LOOPBACK6, sizeof LOOPBACK6) == 0;
 }
@@ -219,15 +219,31 @@ static void avoid_bbr(int fd) {
 
 /* Cubic and Reno, the defaults of distributions, take each lost packet for congestion. That slows down visitors on
  * Wi-Fi and mobile networks, which lose packets for other reasons. Any other default is the administrator's choice. */
+static bool is_loss_based(const char *name) { return strcmp(name, "cubic") == 0 || strcmp(name, "reno") == 0; }
+
+void zl_socket_switch_to_bbr(int fd) {
+    char name[CONGESTION_NAME_BYTES];
+    read_congestion(fd, name);
+    if (is_loss_based(name))
+        setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "bbr", 3);
+}
+
+void zl_socket_load_bbr(const struct zl_address *address) {
+    int fresh = zl_address_is_loopback(address) ? -1 : make_socket(address, false, false);
+    if (fresh == -1)
+        return;
+    zl_socket_switch_to_bbr(fresh);
+    close(fresh);
+}
+
 void zl_socket_choose_congestion(int fd, const struct zl_address *address, bool prefers_bbr) {
     char usual[CONGESTION_NAME_BYTES], current[CONGESTION_NAME_BYTES];
-    int fresh = is_loopback(address) ? -1 : make_socket(address, false, false);
+    int fresh = zl_address_is_loopback(address) ? -1 : make_socket(address, false, false);
     if (fresh == -1)
         return;
     read_congestion(fresh, usual);
     close(fresh);
-    bool is_loss_based = strcmp(usual, "cubic") == 0 || strcmp(usual, "reno") == 0;
-    const char *wanted = prefers_bbr && is_loss_based ? "bbr" : usual;
+    const char *wanted = prefers_bbr && is_loss_based(usual) ? "bbr" : usual;
     read_congestion(fd, current);
     if (strcmp(current, wanted) != 0) /* with CAP_NET_ADMIN, the kernel loads the module; ENOENT: it has none */
         setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, wanted, (socklen_t)strlen(wanted));
@@ -245,7 +261,7 @@ int zl_socket_listen(const struct zl_address *address, bool is_freebind, bool is
         return -1;
     if (address->is_udp)
         return configure_udp(address, fd) == -1 ? close_and_fail(fd) : fd;
-    if (is_freebind || is_loopback(address))
+    if (is_freebind || zl_address_is_loopback(address))
         avoid_bbr(fd); /* accepted sockets inherit this */
     if (set_flag(fd, IPPROTO_TCP, TCP_NODELAY) == -1 ||
         listen(fd, backlog) == -1) /* accepted sockets inherit NODELAY */
@@ -263,6 +279,8 @@ static struct tcp_info read_tcp_info(int fd) {
 uint64_t zl_socket_acked_bytes(int fd) { return read_tcp_info(fd).tcpi_bytes_acked; }
 
 uint32_t zl_socket_min_rtt_us(int fd) { return read_tcp_info(fd).tcpi_min_rtt; }
+
+bool zl_socket_has_retransmitted(int fd) { return read_tcp_info(fd).tcpi_total_retrans > 0; }
 
 bool zl_socket_has_either_acked_more(int fd, int other_fd, uint64_t *seen) {
     const struct tcp_info one = read_tcp_info(fd), other = read_tcp_info(other_fd);

@@ -18,6 +18,7 @@ struct zl_address {
 };
 
 bool zl_address_eq(const struct zl_address *a, const struct zl_address *b);
+bool zl_address_is_loopback(const struct zl_address *address);
 
 /* Convert the address to the kernel's form. Returns its length. */
 socklen_t zl_address_to_kernel(const struct zl_address *address, struct sockaddr_storage *out);
@@ -48,6 +49,13 @@ int zl_socket_listen(const struct zl_address *address, bool is_freebind, bool is
  */
 void zl_socket_choose_congestion(int fd, const struct zl_address *address, bool prefers_bbr);
 
+/* Replace cubic or Reno by BBR, if the kernel has it. Other algorithms stay. */
+void zl_socket_switch_to_bbr(int fd);
+
+/* Let the kernel load BBR if the connections of a listener at this address will switch to it. That needs CAP_NET_ADMIN,
+ * which the worker lacks. */
+void zl_socket_load_bbr(const struct zl_address *address);
+
 /* Start to connect. The connection is complete when the descriptor becomes writable, possibly at once; SO_ERROR has the
  * result. */
 int zl_socket_connect(const struct zl_address *address);
@@ -69,6 +77,9 @@ void zl_socket_keep_alive(int fd, int idle_s, int every_s, int count);
 /* Return whether this errno of socket(2), connect(2) or accept(2) means that this machine lacks a resource, and says
  * nothing about the peer. */
 bool zl_socket_is_resource_error(int error);
+
+/* Return whether the connection has sent a packet again (tcp(7), TCP_INFO). */
+bool zl_socket_has_retransmitted(int fd);
 
 /* Return how many bytes the peer's kernel has acknowledged; 0 when this is unknown (tcp(7), TCP_INFO). */
 uint64_t zl_socket_acked_bytes(int fd);

@@ -35,10 +35,12 @@ def check_kernel_wireguard(servers: ServerPair) -> None:
 def load_bbr(servers: ServerPair) -> None:
     server = servers.with_shop()
     with step("the public port has loaded the module of BBR, and the machine's default stays"):
-        assert "bbr" in server.run("ss -Hltin 'sport = :80'").split()
         assert server.run("grep -c '^tcp_bbr ' /proc/modules").strip() == "1"
         assert server.run("cat /proc/sys/net/ipv4/tcp_congestion_control").strip() == "cubic"
-        server.get()
+    with step("a connection that stays in use switches to BBR"):
+        visit = "curl -sf --rate 20/s -o /dev/null 'http://127.0.0.1/?[1-400]'"
+        look = "until ss -Htin 'sport = :80' | grep -qw bbr; do sleep 0.2; done"
+        server.run(f'{visit} >/dev/null 2>&1 & timeout 60 sh -c "{look}"')
 
 
 def use_and_uninstall(servers: ServerPair) -> None:

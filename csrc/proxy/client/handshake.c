@@ -125,7 +125,7 @@ static void enter_handshake_list(struct zl_thread *t, struct zl_client *c, enum 
         zl_client_close(t, ZL_CONTAINER_OF(zl_list_first(list), struct zl_client, ready));
     }
     zl_list_push_back(list, &c->ready);
-    c->handshake = (uint8_t)place;
+    c->handshake = place & 7u; /* the field has three bits */
     ++*count;
 }
 

@@ -148,6 +148,8 @@ void zl_sockets_choose_congestion(struct zl_sockets *sockets, uint32_t index, en
     if (group->address.is_udp || group->is_freebind || group->congestion == congestion)
         return;
     group->congestion = (uint8_t)congestion;
+    if (congestion == ZL_CONGESTION_BBR_LATER)
+        zl_socket_load_bbr(&group->address);
     for (uint32_t i = 0; i < group->count; i++)
         zl_socket_choose_congestion(group->fds[i], &group->address, congestion == ZL_CONGESTION_BBR);
 }

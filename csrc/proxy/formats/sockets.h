@@ -22,7 +22,12 @@
 /* A client's first connection ID has at least 8 bytes (RFC 9000 §7.2), so the length shows who chose an ID. */
 #define ZL_SOCKETS_QUIC_ID_BYTES 7u
 
-enum zl_congestion { ZL_CONGESTION_UNSET, ZL_CONGESTION_BBR, ZL_CONGESTION_MACHINE };
+enum zl_congestion {
+    ZL_CONGESTION_UNSET,
+    ZL_CONGESTION_BBR,
+    ZL_CONGESTION_BBR_LATER, /* connections start with the machine's choice, and the worker switches them */
+    ZL_CONGESTION_MACHINE,
+};
 
 /* Where the packets of a QUIC group go. */
 struct zl_steering {

@@ -46,15 +46,20 @@ static int bind_listener(struct zl_supervisor *supervisor, const struct zl_snaps
     return error != 0 ? error : zl_sockets_bind(&supervisor->sockets, address, ZL_LINK_QUIC);
 }
 
+static enum zl_congestion congestion_of(const struct zl_snapshot_listener *listener) {
+    if ((listener->flags & ZL_LISTENER_NO_BBR) != 0)
+        return ZL_CONGESTION_MACHINE;
+    return listener->kind == ZL_LISTENER_HTTP ? ZL_CONGESTION_BBR_LATER : ZL_CONGESTION_BBR;
+}
+
 /* Also for sockets that were adopted: an earlier release has bound them, or the setting has changed. */
 static void choose_congestion(struct zl_sockets *sockets, const struct zl_snapshot *snapshot) {
     for (uint32_t i = 0; i < zl_snapshot_count(snapshot, ZL_SECTION_LISTENERS); i++) {
         struct zl_address address = zl_snapshot_listener_address(&snapshot->listeners[i]);
-        bool is_kept = (snapshot->listeners[i].flags & ZL_LISTENER_NO_BBR) != 0;
         bool is_public = (snapshot->listeners[i].flags & ZL_LISTENER_FREEBIND) == 0;
         uint32_t index = is_public ? zl_sockets_find(sockets, &address) : ZL_SOCKETS_NONE;
         if (index != ZL_SOCKETS_NONE)
-            zl_sockets_choose_congestion(sockets, index, is_kept ? ZL_CONGESTION_MACHINE : ZL_CONGESTION_BBR);
+            zl_sockets_choose_congestion(sockets, index, congestion_of(&snapshot->listeners[i]));
     }
 }
 

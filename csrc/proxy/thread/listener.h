@@ -25,6 +25,7 @@ struct zl_listener {
     bool has_http3 : 1;        /* a QUIC listener at this address and port is served, or this is one */
     bool needs_preread : 1;    /* result of zl_preread_is_needed */
     bool is_public : 1;        /* at the node's own addresses, not at a virtual one */
+    bool switches_to_bbr : 1;  /* its connections start without BBR (client/congestion.h) */
     uint64_t flooded_until_ns; /* an HTTP/2 client has flooded shortly before */
 };
 

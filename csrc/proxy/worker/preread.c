@@ -146,6 +146,8 @@ static void dispatch_connection(struct zl_thread *t, const struct zl_preread *in
         zl_address_to_kernel(&in->origin.client, &peer);
         zl_client_accept(t, in->listener, fd, &peer);
     } else if (verdict.action == TO_TCP) {
+        if (in->listener->switches_to_bbr) /* only clients of HTTP are checked for a loss */
+            zl_socket_switch_to_bbr(fd);
         zl_tcp_accept(t, in->listener, fd, verdict.route, &in->origin);
     } else {
         const uint8_t record[7] = {21, 3, 1, 0, 2, 2, verdict.alert};
