@@ -14,8 +14,8 @@ pytestmark = pytest.mark.root
 
 CONNECTIONS = 8
 # Takes each connection that becomes free, until the file exists
-HOLD = f"""for n in $(seq {CONNECTIONS}); do
-    (until [ -e /tmp/free ]; do until [ -e /tmp/free ]; do sleep 0.2; done | psql -q; sleep 0.1; done) &
+HOLD = rf"""for n in $(seq {CONNECTIONS}); do
+    (until [ -e /tmp/free ]; do psql -qc '\! until [ -e /tmp/free ]; do sleep 0.2; done'; sleep 0.1; done) &
 done 2>/dev/null; wait"""
 PROBLEM = "all connections of shop/db are in use"
 
@@ -32,7 +32,7 @@ def node(instance: Instance, tmp_path: Path) -> Instance:
         "update": {"min_healthy_time": "0s"},
         "health": {
             "interval": "500ms",
-            "retries": 1,
+            "retries": 2,  # a silent check counts as failed if the connections become free before its cause is known
             "check": {"type": "command", "command": "psql -c '' 2>/dev/null"},
         },
     }
