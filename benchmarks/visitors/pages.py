@@ -119,7 +119,9 @@ def _key_digest(site: Site) -> str:
 @contextlib.contextmanager
 def _rival_download(site: Site, visitor: Visitor, link: str) -> Iterator[None]:
     output_of(visitor.space.enter(["ip", "address", "replace", f"{RIVAL}/32", "dev", link]), timeout_s=10)
-    output_of(site.space.enter(["ip", "route", "replace", RIVAL, "dev", link, "congctl", "cubic"]), timeout_s=10)
+    output_of(
+        site.space.enter(["ip", "route", "replace", RIVAL, "dev", link, "congctl", "lock", "cubic"]), timeout_s=10
+    )
     download = visitor.start_curl("/200000000", LOAD_S, "--interface", RIVAL)
     try:
         yield
