@@ -412,6 +412,8 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     backs_up_updates: bool = False  # a service has `update: {backup: true}`
     backups: dict[str, str] = {}  # by service: the ID of the backup that the request has made before its revision
     verdict: Verdict | None = None  # the worst of its services; null: the server is of an earlier release
+    # After a roll-back because no node took a replica: the services whose stop makes room, if any; otherwise null
+    stops_for_room: tuple[str, ...] | None = None
 
 
 class DeploymentProgress(msgspec.Struct, frozen=True, kw_only=True):

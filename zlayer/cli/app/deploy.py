@@ -267,6 +267,7 @@ def wait_for_revision(
     progress = show_progress(is_erased=is_erased)
     crash_logs = _CrashLogs(client, revision, progress.print_line)
     job_logs = _JobLogs(client, progress.print_line)
+    room_notice = _RoomNotice(progress.print_line)
 
     def show(changed: DeploymentProgress) -> None:
         nonlocal state
@@ -275,6 +276,7 @@ def wait_for_revision(
         progress.show(changed)
         crash_logs.show(changed)
         job_logs.show(changed)
+        room_notice.show(changed)
         for line in announce(changed):
             progress.print_line(line)
 
@@ -336,6 +338,27 @@ class _CrashLogs:
         should_run = replica.revision == self._revision and replica.desired == "running" and not replica.is_ready
         should_run = should_run and not replica.is_completed
         return should_run and _has_exited(replica)
+
+
+class _RoomNotice:
+    """Prints that a new replica gets no room by waiting, and what to type. Each advice is printed once."""
+
+    def __init__(self, print_line: Callable[[str], None]) -> None:
+        self._print_line = print_line
+        self._shown: set[str] = set()
+
+    def show(self, state: DeploymentProgress) -> None:
+        """Print the new advice of the rollouts that have not failed yet."""
+        for service in (one for one in state.services if one.status == "deploying"):
+            for blocked in (one for one in service.conditions if one.kind == "rollout-blocked"):
+                if blocked.fix not in self._shown:
+                    self._shown.add(blocked.fix)
+                    self._print_line(blocked.summary)
+                    self._print_line(
+                        f"  Without room, revision {service.revision} fails at its `update.healthy_deadline`. "
+                        "Ctrl-C stops only this wait"
+                    )
+                    self._print_line(f"  try: {blocked.fix}")
 
 
 class _JobLogs:

@@ -14,6 +14,7 @@ from zlayer.client.deploy import wait_for_verdict
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentProgress
+from zlayer.model.diagnosis.room_advice_core import advise_room_after_roll_back
 from zlayer.model.security.secrets import SecretView
 from zlayer.model.security.variables import VariablesRequest, VariablesResult, VariablesRevision
 from zlayer.model.verdict_core import is_held_job
@@ -87,9 +88,14 @@ def _explain_failure(
         if any(service.awaits_decision or is_held_job(service) for service in state.services):
             raise exc
         fix = f"with a working value: {change.command}; or: zlayer rollout undo {name}; for more: zlayer why {name}"
+        if any(condition.kind == "no-room" for service in state.services for condition in service.conditions):
+            fix = exc.fix
         raise DeployFailedError(f"{exc.what}. The change of {change.names} stays stored", why=exc.why, fix=fix) from exc
     if failed == revision.revision:
-        fix = f"with a working value: {change.command}; for more: zlayer why {name}"
+        advice = f"with a working value: {change.command}"
+        if (stops := state.deployment.stops_for_room) is not None:
+            advice = advise_room_after_roll_back(name, stops, change.command)
+        fix = f"{advice}; for more: zlayer why {name}"
         raise DeployFailedError(f"{exc.what}. The change of {change.names} is undone", why=exc.why, fix=fix) from exc
     if not _is_current(client, change, name):
         raise _refuse_overtaken(change, revision, state) from exc

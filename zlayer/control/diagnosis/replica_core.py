@@ -22,6 +22,7 @@ from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.diagnosis.advice_core import Place, make_condition
 from zlayer.model.diagnosis.conditions import Condition
 from zlayer.model.diagnosis.former_messages_core import read_message
+from zlayer.model.diagnosis.room_advice_core import advise_room
 from zlayer.model.storage.standbys import advise_on_old_data
 from zlayer.model.storage.volumes import volume_keys
 from zlayer.model.why import Listening
@@ -100,6 +101,8 @@ def _describe_unplaced(replica: _Replica) -> Condition:
     elif kind == "no-room":
         has_selector = bool(replica.service.placement.node_selector)
         place = replace(place, other="`placement` or `resources`" if has_selector else "`resources`")
+        if reason.stops:
+            reason = replace(reason, fix=advise_room(place.deployment, reason.stops))
     return make_condition(kind, place, f"{replica.name} has no node: {text}", f"none fits: {text}", reason.fix)
 
 

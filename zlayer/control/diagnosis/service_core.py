@@ -14,6 +14,7 @@ from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.progress_core import is_leaving, list_progress_conditions
 from zlayer.control.diagnosis.reasons_core import place_of, read_roll_back
 from zlayer.control.diagnosis.replica_core import list_replica_conditions
+from zlayer.control.diagnosis.undone_change_core import find_repeating_command, list_undone_variables
 from zlayer.control.replicas.readiness_core import is_ready
 from zlayer.model.allocation import AllocationView
 from zlayer.model.databases.recognition import find_place
@@ -21,6 +22,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.diagnosis.advice_core import advise, kind_of, make_condition, rank
 from zlayer.model.diagnosis.conditions import Condition, Reason
 from zlayer.model.diagnosis.former_messages_core import read_message
+from zlayer.model.diagnosis.room_advice_core import advise_room, advise_room_after_roll_back
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import RolloutRecord, ScaleRecord
 from zlayer.model.security.variables import VariableOwner
@@ -69,7 +71,10 @@ def _find_details(survey: Survey, service: Service, scale: ScaleRecord | None) -
         yield make_condition("not-created", place, f"{place.service} has no replicas yet", "none yet")
     if condition := find_unserved(survey, name):
         yield condition
-    yield from _check_failure(observed, name)
+    blocked = _find_blocked(survey, name)
+    yield from _check_failure(observed, name, blocked)
+    if blocked is not None:
+        yield make_condition("rollout-blocked", place, blocked.summary, blocked.cause, blocked.fix)
 
 
 # -- replicas ----------------------------------------------------------------------------------------------------------
@@ -112,6 +117,15 @@ def spec_of(survey: Survey, view: AllocationView) -> Service | None:
     return current if is_current else earlier.get((allocation.service, allocation.revision), current)
 
 
+def _find_blocked(survey: Survey, name: str) -> Condition | None:
+    """Return the condition of a new replica that gets no room by waiting."""
+    for view in survey.observed.views.get(name, ()):
+        reason = view.allocation.unplaced_reason
+        if reason is not None and reason.stops is not None and not is_leaving(view):
+            return next((one for one in conditions_of(survey, view) if one.kind == "no-room"), None)
+    return None
+
+
 def _is_untroubled(survey: Survey, view: AllocationView) -> bool:
     status = view.status
     if status is None or status.last_exit is not None or status.error is not None or status.asleep:
@@ -149,14 +163,35 @@ def check_revision(survey: Survey, name: str) -> Condition | None:
 def advise_on_roll_back(observed: ObservedDeployment) -> str:
     """Return what to do about the revision that was rolled back."""
     reason = read_roll_back(observed.record)[1]
+    if (stops := find_stops_for_room(observed)) is not None:
+        return _advise_on_room(observed, stops)
     if not reason.kind and (run := find_undoing_run(observed)) is not None:
         return advise("run-undid-deploy", replace(observed.place(run.service), number=run.run))
     if reason.kind == "uninitialized" and (fix := _advise_on_left_database(observed, reason)):
         return fix
     kind = reason.kind if kind_of(reason.kind).outlasts_replica else "rolled-back"
-    if kind == "rolled-back" and not reason.fix and (names := _list_undone_variables(observed)):
+    if kind == "rolled-back" and not reason.fix and (names := list_undone_variables(observed)):
         return f"give working values: zlayer env set {VariableOwner.of(observed.record.spec).words} {' '.join(names)}"
     return reason.fix or advise(kind, place_of(reason, observed.place(reason.service)))
+
+
+def _advise_on_room(observed: ObservedDeployment, stops: Sequence[str]) -> str:
+    """Return how to make the change again that was rolled back for lack of room."""
+    name, repeat = observed.record.spec.name, find_repeating_command(observed)
+    has_job = any(service.rtype == "job" for service in observed.failed.values())
+    if stops and has_job and repeat == observed.deploy_command:
+        # A deploy starts the stopped services, whose replicas could take the room of the job that they wait for
+        return f"{repeat}; then, while it waits, {advise_room(name, stops)}"
+    return advise_room_after_roll_back(name, stops, repeat)
+
+
+def find_stops_for_room(observed: ObservedDeployment) -> tuple[str, ...] | None:
+    """Return `DeploymentDetails.stops_for_room`."""
+    record = observed.record
+    reason = record.rolled_back_reason
+    if record.rolled_back_from is None or reason is None or reason.kind != "no-room":
+        return None
+    return tuple(name for name in reason.stops or () if name in record.spec.services)
 
 
 def describe_roll_back(observed: ObservedDeployment) -> str:
@@ -184,21 +219,6 @@ def _advise_on_left_database(observed: ObservedDeployment, reason: Reason) -> st
     return f"correct the cause. To start with an empty database: {removal}, then: {place.deploy}"
 
 
-def _list_undone_variables(observed: ObservedDeployment) -> list[str]:
-    """Return the stored variables whose values the roll-back has dropped, if nothing else had changed."""
-    services, names = observed.record.spec.services, set[str]()
-    for key, failed in observed.failed.items():
-        now = services.get(key)
-        if now is None or replace(failed, secrets=now.secrets, variables=now.variables, replaced=now.replaced) != now:
-            return []
-        names |= {name for name, one in failed.stored_variables.items() if _differs(failed, now, one)}
-    return sorted(names)
-
-
-def _differs(failed: Service, now: Service, secret: str) -> bool:
-    return failed.secrets.get(secret) != now.secrets.get(secret)
-
-
 def is_untouched(observed: ObservedDeployment, name: str) -> bool:
     """Return whether neither the failed revision nor the roll-back replaced a replica of the service."""
     failed = observed.failed.get(name)
@@ -223,15 +243,18 @@ def _check_rollout(survey: Survey, name: str, rollout: RolloutRecord | None) -> 
         )
 
 
-def _check_failure(observed: ObservedDeployment, name: str) -> Iterator[Condition]:
-    """Yield that the current revision has failed, and was not rolled back."""
+def _check_failure(observed: ObservedDeployment, name: str, blocked: Condition | None) -> Iterator[Condition]:
+    """Yield that the current revision has failed, and was not rolled back. `blocked`: see `_find_blocked`."""
     record, rollout, place = observed.record, observed.rollouts.get(name), observed.place(name)
     if text := record.unset_logins.get(name):
         yield make_condition("login-refused", place, f"{place.service} refuses its login: {text}", text)
     if rollout is not None and (rollout.revision, rollout.state) == (record.revision, "failed"):
         text, reason = read_message(rollout.message, rollout.reason, deployment=place.deployment)
         summary = f"the rollout of {place.service} has failed: {text}"
-        yield make_condition("rollout-failed", place, summary, text, reason.fix)
+        fix = reason.fix
+        if reason.kind == "no-room":  # the rollout continues as soon as the replica has a node
+            fix = blocked.fix if blocked is not None else advise("no-room", replace(place, other="`resources`"))
+        yield make_condition("rollout-failed", place, summary, text, fix)
 
 
 # -- what operators have asked for -------------------------------------------------------------------------------------

@@ -49,6 +49,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     subject: str
     summary: str
     cause: str = ""
+    fix: str = ""  # if the change does not finish without an operator
     deployment: str
     since: float
 

@@ -141,7 +141,10 @@ def _judge_service(
             yield from (Undecided(kind, name) for kind in ("service", "replicas", "requests"))
             summary = f"{name} is {pause or service.status}"
             cause = "" if is_paused else service.message or (f"{count} ready" if service.rtype == "service" else "")
-            yield Change(subject=name, summary=summary, cause=cause, deployment=deployment.name, since=changed_at)
+            fix = next((one.fix for one in service.conditions if one.kind == "rollout-blocked"), "")
+            yield Change(
+                subject=name, summary=summary, cause=cause, fix=fix, deployment=deployment.name, since=changed_at
+            )
 
 
 def _find_postponed_restart(status: ClusterStatus, service: ServiceDetails) -> str:

@@ -17,6 +17,7 @@ from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, PlacementResult, place_on, takes_place
 from zlayer.control.scheduler.restore_room import RestoreRoom
 from zlayer.control.scheduler.surplus import Surplus
+from zlayer.control.scheduler.update_room import UpdateRoom
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
@@ -92,6 +93,7 @@ class Scheduler:
         self._occupancy = Occupancy(tables, cache, config.scheduler)
         self._surplus = Surplus(tables, cache)
         self._restore_room = RestoreRoom(tables, cache, self._occupancy)
+        self._update_room = UpdateRoom(tables, cache, self._occupancy)
         self._has_waiting = False
         self._changed: Wakeup = cache.changed(
             tables.allocations,
@@ -160,6 +162,7 @@ class Scheduler:
         batch = self._order_by_need(batch, added, volumes)
         place = partial(place_on, volumes=volumes, busy=busy, available_bytes=memory.node_bytes)
         results = self._restore_room.place(batch, waiting, place, now)
+        results = self._update_room.explain(batch, results, place, now)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
             for replica, result in zip(batch, results, strict=True)

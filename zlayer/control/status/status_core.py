@@ -9,7 +9,12 @@ from zlayer.control.diagnosis.causes_core import find_first_fix
 from zlayer.control.diagnosis.listeners_core import find_unbound
 from zlayer.control.diagnosis.observed_core import ObservedDeployment, Survey
 from zlayer.control.diagnosis.progress_core import Replicas
-from zlayer.control.diagnosis.service_core import advise_on_roll_back, describe_roll_back, list_conditions
+from zlayer.control.diagnosis.service_core import (
+    advise_on_roll_back,
+    describe_roll_back,
+    find_stops_for_room,
+    list_conditions,
+)
 from zlayer.control.jobs import job_status_core
 from zlayer.control.replicas.dependencies_core import longest_start_s
 from zlayer.control.replicas.readiness_core import is_ready, why_not_ready, why_unknown
@@ -110,6 +115,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         backs_up_updates=any(service.update.backup for service in record.spec.services.values()),
         rolled_back_because=because,
         newer_services=observed.newer_services,
+        stops_for_room=find_stops_for_room(observed),
         message=message,
         fix=find_first_fix(record.spec, services) if record.rolled_back_from is None else advise_on_roll_back(observed),
         healthy_deadline_s=longest_start_s(record.spec.services)

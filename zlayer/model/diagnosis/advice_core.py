@@ -80,6 +80,7 @@ KINDS: Mapping[str, Kind] = {
     # How far the service is as a whole
     "pending": Kind(PROGRESS, "waits", may_follow=True),
     "rolling-out": Kind(PROGRESS, "waits", may_follow=True),
+    "rollout-blocked": Kind(PROGRESS, "waits"),  # its advice is that of the replica without a node
     "scaling": Kind(PROGRESS, "waits", may_follow=True),
     "replicas-leaving": Kind(PROGRESS, "waits", may_follow=True),
     "replicas-starting": Kind(PROGRESS, "waits", may_follow=True),

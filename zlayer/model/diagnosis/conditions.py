@@ -34,3 +34,6 @@ class Reason(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     volume: str = ""  # the volume for which the replica waits, without its deployment
     other_volume: str = ""  # another volume of the replica, which is on `node`
     kept: dict[str, str] = {}  # by service: why a roll-back has left it as it is
+    # Set if a rollout gets no room by waiting: the services whose new replicas fit once the old ones have stopped, in
+    # the order of their start. Empty: such a stop is not enough
+    stops: tuple[str, ...] | None = None

@@ -140,6 +140,10 @@ CASES: dict[str, tuple[Shop, str]] = {
     "login-refused": (with_record(unset_logins={"web": "the password is wrong"}), "zlayer ship"),
     "pending": (cron(job=replace(JOB, revision=1)), ""),
     "rolling-out": (Shop(WEB).change(rollouts={"web": ROLLING}), ""),
+    "rollout-blocked": (
+        unplaced("no-room", stops=("web",)).change(rollouts={"web": ROLLING}),
+        "zlayer stop shop/web; zlayer start shop/web",
+    ),
     "scaling": (Shop(WEB).change(scales={"web": ScaleRecord(wanted=2, by="operator", reason="", at=NOW)}), ""),
     "replicas-leaving": (Shop(WEB).change(views={"web": [replica(WEB), REPLACED]}), ""),
     "replicas-starting": (with_replica({"health": "starting"}, created_at=NOW), ""),
@@ -252,6 +256,7 @@ CASES: dict[str, tuple[Shop, str]] = {
 INSPECTED = {"not-listening", "wrong-port", "loopback-only", "unlogged", "unreached"}
 # These always follow the condition of a replica or run
 SUMMARIES = {"replicas-starting", "replicas-unready", "deploy-run-held", "deploy-run-open", "deploy-run-repeated"}
+SUMMARIES |= {"rollout-blocked"}
 # Found in the reports of all nodes, which do not decide a deploy
 OF_THE_CLUSTER = {"requests-fail", "too-many-requests", "blocked-by-run", "path-broken", "hung-replica"}
 OF_THE_CLUSTER |= {"slow-path", "rate-limit", "removed-host", "certificate-not-issued", "certificate-not-added"}
@@ -403,3 +408,32 @@ def test_a_roll_back_of_only_variables_advises_to_set_them_again(image: ImageSpe
     failed = replace(WEB, image=image, variables={"KEY": "shop/env/KEY"}, secrets={"shop/env/KEY": 1})
     shop = CASES["rolled-back"][0].change(failed={"web": failed})
     assert explain_service(shop.evidence(), "web").fix.endswith(fix)
+
+
+@pytest.mark.parametrize(
+    ("failed", "restored", "command"),
+    [
+        ({"restarts": 1}, {}, "zlayer restart shop/web --same-image"),
+        ({"restarts": 1, "image": ImageSpec(name="b")}, {}, "zlayer restart shop/web"),
+        ({}, {"variables": {"KEY": "shop/env/KEY"}, "secrets": {"shop/env/KEY": 1}}, "zlayer env rm shop KEY"),
+        ({"secrets": {"pem": 2}}, {"secrets": {"pem": 1}}, "zlayer secret set pem"),
+        ({"image": ImageSpec(name="b")}, {}, "zlayer ship"),
+    ],
+)
+def test_a_roll_back_for_lack_of_room_advises_the_same_change_between_a_stop_and_a_start(
+    failed: dict[str, Any], restored: dict[str, Any], command: str
+) -> None:
+    shop = Shop(replace(WEB, **restored))
+    reason = Reason(kind="no-room", service="web", stops=("web",))
+    record = replace(shop.observed.record, rolled_back_from=1, restores=0, rolled_back_reason=reason)
+    shop = shop.change(record=record, failed={"web": replace(WEB, **failed)})
+    assert shop.progress().deployment.fix.endswith(f": zlayer stop shop/web; {command}; zlayer start shop/web")
+
+
+def test_a_deploy_with_a_job_is_repeated_before_the_stop_so_that_the_job_gets_room() -> None:
+    reason = Reason(kind="no-room", service="web", stops=("web",))
+    release = replace(CRON, name="release", rtype="job", schedule=None)
+    shop = with_record(rolled_back_from=1, restores=0, rolled_back_reason=reason)
+    fix = shop.change(failed={"web": WEB, "release": release}).progress().deployment.fix
+    assert fix.startswith("zlayer ship; then, while it waits, ")
+    assert fix.endswith(": zlayer stop shop/web; zlayer start shop/web")
