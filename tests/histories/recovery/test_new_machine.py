@@ -160,3 +160,14 @@ def test_status_warns_if_a_changed_state_has_not_reached_its_target_for_10_minut
         assert not await (await lose_server(story)).tables.state_delays.all()
 
     play(steps, is_continuous=True)
+
+
+def test_without_a_target_the_summary_claims_no_backup_of_the_state() -> None:
+    async def steps(story: Story) -> None:
+        schedule = story.site.control.data.schedule
+        assert schedule.summary().has_backups
+        await story.remove_target()
+        await asyncio.sleep(CATCH_UP_S)
+        assert not schedule.summary().has_backups
+
+    play(steps, is_continuous=True)

@@ -124,7 +124,8 @@ class DataSchedule:
             for service in unprotected_services(record.value.spec)
         ]
         tables = self._tables.deployments, self._tables.data_backups
-        continuous = self._cache.snapshot(self._tables.data_continuous)
+        continuous = self._cache.snapshot(self._tables.data_continuous)  # a database also reports without a target
+        has_target = bool(self._cache.snapshot(self._tables.data_targets))
         bad = self.find_behind() | {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
         good = {
@@ -142,7 +143,7 @@ class DataSchedule:
             message=next((plan.problem for plan in services.values() if plan.problem), ""),
             unprotected=tuple(sorted(unprotected)),
             leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
-            has_backups=bool(self._cache.snapshot(self._tables.data_backups) or continuous),
+            has_backups=has_target and bool(self._cache.snapshot(self._tables.data_backups) or continuous),
         )
 
     def _list_state_delays(self) -> Mapping[str, StateDelay]:
