@@ -38,6 +38,7 @@ from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult, Restart
+from zlayer.control.admission.revived_core import advise_undo
 from zlayer.control.admission.senders import (
     Submission,
     find_left_sources,
@@ -433,10 +434,8 @@ class Admission:
         stored = self._changes.read()
         spec, kept = record.value.spec, kept_services.find_kept(stored, record.value, good)
         if culprit in kept and fingerprint(kept[culprit]) == fingerprint(spec.services[culprit]):
-            raise ConflictError(
-                f"{kept_services.describe_kept(kept, good.spec)}. To go back all the same: "
-                f"zlayer rollout undo {spec.name}"
-            )
+            undo = advise_undo(f"zlayer rollout undo {spec.name}", spec, good.spec)
+            raise ConflictError(f"{kept_services.describe_kept(kept, good.spec)}. {undo}")
         reason = reason or read_message(why, deployment=spec.name)[1]
         why, reason = kept_services.add_kept(why, reason, kept, good.spec)
         good = kept_services.with_kept(good, kept, spec)

@@ -1,4 +1,4 @@
-"""Names the secrets and stored variables to which an automatic roll-back gives an earlier value. Pure."""
+"""Names the secrets and stored variables to which a roll-back gives an earlier value. Pure."""
 
 from zlayer.model.deployment import Deployment
 from zlayer.model.diagnosis.former_messages_core import without_advice
@@ -14,6 +14,14 @@ def add_revived(why: str, fix: str, failed: Deployment, restored: Deployment) ->
     advice = f". Try: {fix}" if cause != why else ""
     values = "value of {} is" if len(names) == 1 else "values of {} are"
     return f"{cause.rstrip('.')}. The earlier {values.format(', '.join(names))} in use again{advice}"
+
+
+def advise_undo(command: str, current: Deployment, restored: Deployment) -> str:
+    """Return the sentence that offers an operator's undo. The values that it brings back come before the command,
+    because notifications cut a long text off."""
+    names = list_revived(current, restored)
+    values = f", with the earlier {'value' if len(names) == 1 else 'values'} of {', '.join(names)}" if names else ""
+    return f"To go back all the same{values}: {command}"
 
 
 def list_revived(failed: Deployment, restored: Deployment) -> list[str]:

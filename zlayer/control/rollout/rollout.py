@@ -17,6 +17,7 @@ from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.admission.admission import Admission
+from zlayer.control.admission.revived_core import advise_undo
 from zlayer.control.nodes.node_reports import Liveness, read_reports
 from zlayer.control.replicas.dependencies import progress_of_jobs
 from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
@@ -238,10 +239,9 @@ class RolloutController:
         if good is None or next_step.rollout is None:
             return "there is none"
         if recovered := find_recovered(snapshot.record.value, snapshot.specs):
-            return (
-                f"revision {recovered} came with the restored state, and may have been in use before. "
-                f"To go back all the same: zlayer rollout undo {state.deployment} --to {good.revision}"
-            )
+            command = f"zlayer rollout undo {state.deployment} --to {good.revision}"
+            undo = advise_undo(command, snapshot.record.value.spec, good.spec)
+            return f"revision {recovered} came with the restored state, and may have been in use before. {undo}"
         key, rollout = service_key(snapshot.key, state.service), snapshot.rollouts.get(state.service)
         guard = self._tables.rollouts.compare(rollout or Found(key, None, 0))
         failed = self._tables.rollouts.op_put(key, next_step.rollout)
