@@ -41,8 +41,9 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         record = msgspec.structs.replace(record, available=available, progress_at=now)
     without_room = sum(view.allocation.node is None for view in groups.current) if state.awaits_room else 0
     waits_for_drains = record.state == "rolling" and 0 < available + without_room == len(groups.current)
+    waits_for_restore = record.state == "rolling" and any(map(_leaves_room_to_restore, groups.current))
     # The progress is recorded twice per deadline, not in every turn
-    if waits_for_drains and now >= record.progress_at + _allowed_s(state) / 2:
+    if (waits_for_drains or waits_for_restore) and now >= record.progress_at + _allowed_s(state) / 2:
         record = msgspec.structs.replace(record, progress_at=now)
     if record.is_unproven and goal > 0:  # first replicas of this revision: they show whether it works
         record = msgspec.structs.replace(record, state="rolling", is_unproven=False, started_at=now, progress_at=now)
@@ -69,6 +70,13 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         text = f"{why}. No roll-back yet: a new replica may be changing its data"
         return (record if record.message else msgspec.structs.replace(record, message=text)), ""
     return msgspec.structs.replace(record, state="failed", message=why, reason=reason), why
+
+
+def _leaves_room_to_restore(view: AllocationView) -> bool:
+    """Return whether the replica gets no node until a service that it waits for has its data. With a node, it would be
+    prepared, and have no deadline either."""
+    reason = view.allocation.unplaced_reason
+    return bool(view.allocation.waits_for) and reason is not None and reason.kind == "volume-missing"
 
 
 def _has_worked_on_data(state: ServiceState, groups: Groups, now: float) -> bool:

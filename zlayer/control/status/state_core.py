@@ -92,7 +92,9 @@ def _describe(observed: ObservedDeployment, name: str, replicas: Replicas, decid
     match deciding.kind:
         case "deleting":
             return f"{len(replicas.all)} replicas left" if replicas.all else ""
-        case "rollout-failed" | "roll-back-ended":
+        case "rollout-failed":
+            return _describe_failure(observed.rollouts[name].message, replicas, observed.stats) or reason
+        case "roll-back-ended":
             return observed.rollouts[name].message or reason
         case "asleep-stopped":
             return "asleep and stopped; a request starts it"
@@ -106,6 +108,14 @@ def _describe(observed: ObservedDeployment, name: str, replicas: Replicas, decid
             return f"{reason}; it stays stopped; to start it: zlayer restart {spec.name}/{name}"
         case _:
             return reason
+
+
+def _describe_failure(failure: str, replicas: Replicas, stats: Sequence[NodeStats]) -> str:
+    """Return the message of a failed rollout. If a replica has no node for another cause by now, that comes first."""
+    first = _find_first(replicas.unready)
+    if not failure or first is None or first.allocation.unplaced in failure:
+        return failure
+    return f"{_first_problem([first], stats)}. The rollout had failed before: {failure}"
 
 
 def _describe_ready(observed: ObservedDeployment, name: str, replicas: Replicas) -> str:
@@ -138,12 +148,21 @@ def _describe_job(observed: ObservedDeployment, name: str, deciding: Condition |
 
 
 def _first_problem(unready: Sequence[AllocationView], stats: Sequence[NodeStats]) -> str:
-    """Return the problem of the first replica that is not ready; replicas that have failed before count first."""
-    if not unready:
+    """Return the problem of the first replica that is not ready."""
+    first = _find_first(unready)
+    if first is None:
         return ""
-    first = min(
-        unready, key=lambda view: (not has_exited(view) and view.allocation.attempt == 1, view.allocation.replica)
-    )
     allocation = first.allocation
     name = replica_name(allocation.deployment, allocation.service, allocation.replica)
     return f"{name}: {why_not_ready(first, stats)}"
+
+
+def _find_first(unready: Sequence[AllocationView]) -> AllocationView | None:
+    """Return the replica that best explains the service's state: one that has failed before, else the first. Lost
+    replicas do not count while no node takes a successor, because that is the present obstacle."""
+    lacks_node = any(view.allocation.unplaced for view in unready)
+    return min(
+        (view for view in unready if not (view.is_lost and lacks_node)),
+        key=lambda view: (not has_exited(view) and view.allocation.attempt == 1, view.allocation.replica),
+        default=None,
+    )
