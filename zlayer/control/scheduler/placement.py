@@ -123,6 +123,8 @@ class Scheduler:
         if self._has_waiting and any(node.is_arriving for node in read_reports(self._cache, self._tables)):
             # That node may take them within seconds, and a drain stops a replica whose successor has no node
             decisions = [decision for decision in decisions if decision.result.node is not None]
+        elif self._has_waiting:
+            await self._restore_room.first_replicas.stop_spares(self._clock.now())
         updates = ((decision, self._updated_allocation(decision)) for decision in decisions)
         due = deque((decision, updated) for decision, updated in updates if updated != decision.allocation.value)
         while due:

@@ -2,6 +2,7 @@
 "Databases come first" in docs/scaling.md."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -12,6 +13,7 @@ from zlayer.control.scheduler.awaited_room import (
     list_awaited,
     list_placed_waiters,
 )
+from zlayer.control.scheduler.first_replicas import FirstReplicas
 from zlayer.control.scheduler.node_capacity_core import ServiceKey
 from zlayer.control.scheduler.node_index_core import NodeIndex
 from zlayer.control.scheduler.occupancy import Occupancy
@@ -39,6 +41,7 @@ class RestoreRoom:
         # could be placed and stopped in turns.
         self._held: set[ServiceKey] = set()
         self._stops: dict[AllocationId, tuple[float, Sequence[str]]] = {}  # search time, services to stop
+        self.first_replicas = FirstReplicas(tables, cache, occupancy)
 
     async def stop_waiters(self, now: float) -> None:
         """If an awaited replica does not fit, stop the replicas that only wait for the services with missing data.
@@ -68,24 +71,29 @@ class RestoreRoom:
         now: float,
     ) -> list[PlacementResult]:
         """Return the result for each replica, in the order of `batch`. Replicas with data are placed first, such as the
-        server that loads a restore, then the placeholders of the awaited replicas, then all others."""
-        awaited = list_awaited(self._cache, self._tables)
-        if awaited:
-            results = self._place_around(awaited, batch, allocations, place)
-        else:
-            results = place(self._occupancy.update(), batch)
+        server that loads a restore, then the placeholders of the awaited replicas, then all others. After a
+        recovery, those start with the runs and the first replica of each service."""
+        awaited, firsts = list_awaited(self._cache, self._tables), self.first_replicas.select(allocations, now)
+        place_batch = partial(self._place_around, awaited, allocations, place) if awaited else place
+        ordered = batch
+        if firsts:
+            urgent = firsts | {key for key, record in allocations.items() if record.value.run}
+            ordered = sorted(batch, key=lambda replica: replica.id not in urgent)
+        placed = place_batch(self._occupancy.update(), ordered)
+        results = {result.id: result for result in self.first_replicas.make_room(ordered, placed, firsts, place_batch)}
         self._stops = {key: found for key, found in self._stops.items() if now < found[0] + _ADVICE_S}
-        return [
-            self._add_advice(replica, result, place, now) if self._lacks_room(replica, result, awaited) else result
-            for replica, result in zip(batch, results, strict=True)
-        ]
+        for replica in batch:
+            if self._lacks_room(replica, results[replica.id], awaited, is_first=replica.id in firsts):
+                results[replica.id] = self._add_advice(replica, results[replica.id], place, now)
+        return [results[replica.id] for replica in batch]
 
     def _place_around(
         self,
         awaited: Sequence[AwaitedReplica],
-        batch: Sequence[PendingReplica],
         allocations: Mapping[AllocationId, Record[Allocation]],
         place: Place,
+        index: NodeIndex,
+        batch: Sequence[PendingReplica],
     ) -> list[PlacementResult]:
         first, last, results = list[PendingReplica](), list[PendingReplica](), dict[AllocationId, PlacementResult]()
         for replica in batch:
@@ -99,7 +107,7 @@ class RestoreRoom:
                 first.append(replica)
             else:
                 last.append(replica)
-        placed = place(self._occupancy.update(), [*first, *(one.placeholder for one in awaited), *last])
+        placed = place(index, [*first, *(one.placeholder for one in awaited), *last])
         results |= {result.id: result for result in placed}
         kept = [one for one, result in zip(awaited, placed[len(first) :], strict=False) if result.node is not None]
         for result in (results[replica.id] for replica in last) if kept else ():
@@ -107,13 +115,17 @@ class RestoreRoom:
                 results[result.id] = replace(result, why=f"{result.why}; room is kept for the restore of {_name(kept)}")
         return [results[replica.id] for replica in batch]
 
-    def _lacks_room(self, replica: PendingReplica, result: PlacementResult, awaited: Sequence[AwaitedReplica]) -> bool:
+    def _lacks_room(
+        self, replica: PendingReplica, result: PlacementResult, awaited: Sequence[AwaitedReplica], *, is_first: bool
+    ) -> bool:
         """Return whether a service of a recovery, or the server that loads its data, is too large for the free room."""
         if result.node is not None or result.is_too_large or result.reason.kind not in ("", "volume-node-unfit"):
             return False
         service = replica.service
         if TEMPORARY_LABEL in service.labels:
             return any(one.name.lower() == f"{service.copy_of.lower()}/{service.name}" for one in awaited)
+        if is_first and not _has_data(replica):
+            return not awaited  # else the free room may be kept for a restore
         lineage = self._cache.find(self._tables.lineage, CLUSTER).value
         is_recovered = lineage is not None and f"{replica.deployment.lower()}/{service.name}" in lineage.apart
         return is_recovered and _has_data(replica) and not replica.is_prepared
@@ -129,8 +141,17 @@ class RestoreRoom:
         services = self._stops[replica.id][1]
         if not services or f"{replica.deployment}/{replica.service.name}" in services:
             return result
+        if not _has_data(replica) and any(map(self._has_volumes, services)):
+            return result  # a database does not give up its room to a service without data
         fix = advise_stops(services, RESTORE_ALL) if replica.service.copy_of else advise_stops(services)
-        return replace(result, why=f"{result.why}. Try: {fix}", reason=replace(result.reason, fix=fix))
+        reason = replace(result.reason, kind=result.reason.kind or "no-room", fix=fix)
+        return replace(result, why=f"{result.why}. Try: {fix}", reason=reason)
+
+    def _has_volumes(self, name: str) -> bool:
+        deployment, _, service = name.partition("/")
+        record = self._cache.find(self._tables.deployments, deployment.lower()).value
+        spec = record.spec.services.get(service) if record is not None else None
+        return spec is not None and any(volume.name for volume in spec.volumes)
 
 
 def _has_data(replica: PendingReplica) -> bool:
