@@ -1,10 +1,10 @@
 """`zlayer restore --all`: restores and starts the services whose data was on a lost server or a removed node."""
 
 import contextlib
-import itertools
 import time
 from collections.abc import Collection, Iterator, Sequence
 from http import HTTPStatus
+from typing import NamedTuple
 
 import click
 
@@ -12,6 +12,7 @@ from zlayer.cli.connection import read_response
 from zlayer.cli.deleted_files import send_guarded
 from zlayer.cli.output import format_local_time, printable
 from zlayer.cli.status.standbys import read_standbys
+from zlayer.cli.storage.lacking_room import advise_room
 from zlayer.cli.storage.older_recovery_plan import (
     SILENT_STATES,
     plan_for_older_server,
@@ -24,6 +25,7 @@ from zlayer.client.api_client import ApiClient, ApiError, deployment_path, servi
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
+from zlayer.model.diagnosis.former_messages_core import without_advice
 from zlayer.model.storage.data import NOT_RUNNING, PRESENT_FILES, UNSAVED_VOLUMES, DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.missing_data_core import waits_for_data
@@ -34,8 +36,20 @@ from zlayer.model.verdict_core import is_held_job, judge_service
 
 TAKEOVER_S = 120.0  # time for a standby to take over
 CONFIRMED_S = 15.0  # time for the leader to notice that a node was confirmed
+ROOM_S = 30.0  # time for the replicas of other deployments to free their room
 CONFIRM = "zlayer node confirm"
 STANDBY_DATA = "the data of its standby"
+
+
+class _Obstacle(NamedTuple):
+    """Why a service is not ready."""
+
+    cause: str
+    room_advice: str = ""  # empty: the service does not lack room
+    is_final: bool = False  # waiting does not help
+
+    def describe(self, name: str) -> str:
+        return printable(self.cause) + f"\n  try: {printable(self.room_advice) or f'zlayer why {name}'}"
 
 
 def restore_all(client: ApiClient) -> bool:
@@ -57,11 +71,9 @@ def restore_all(client: ApiClient) -> bool:
     started |= dict.fromkeys(_list_unplanned(client, plan), PRESENT_FILES)
     unready, started_at = {step.deployment for step in failed}, time.monotonic()
     for name, data in started.items():  # only now: a service may need one that was restored after it
-        if problem := _wait_until_ready(client, name, started_at):
+        if obstacle := _wait_until_ready(client, name, started_at):
             unready.add(name.partition("/")[0])
-            click.echo(
-                f"{name} has {data}\n  but is not ready: {printable(problem)}\n  try: zlayer why {name}", err=True
-            )
+            click.echo(f"{name} has {data}\n  but is not ready: {obstacle.describe(name)}", err=True)
         else:
             click.echo(f"{name} runs with {data}")
     for deployment in sorted({name.partition("/")[0] for name in started} - unready):
@@ -241,31 +253,45 @@ def _restore_service(client: ApiClient, step: RecoveryStep, *, is_announced: boo
     return f"the data of {format_local_time(restored.backup.made_at)}: {restored.found or restored.backup.method}"
 
 
-def _wait_until_ready(client: ApiClient, name: str, since: float) -> str:
-    """Wait for a service until its deployment's `healthy_deadline` has passed after the monotonic time `since`. Return
-    why the service is not ready; empty if it is."""
+def _wait_until_ready(client: ApiClient, name: str, since: float) -> _Obstacle | None:
+    """Wait for a service until its deployment's `healthy_deadline_s` has passed after the monotonic time `since`, or
+    only `ROOM_S` while it lacks room. Return why the service is not ready; None if it is."""
     deployment, _, service = name.partition("/")
     state = client.get(deployment_path(deployment, "/status"), DeploymentProgress)
-    left_s = since + state.deployment.healthy_deadline_s - time.monotonic()
-    later = watch_deployment(client, deployment, timeout_s=left_s, timeout_message=f"{name} is not ready")
-    problem = ""
+    obstacle, deadline_s = _find_obstacle(state, service), state.deployment.healthy_deadline_s
+    if obstacle is not None and not obstacle.is_final:
+        click.echo(f"waiting for {name}: {printable(obstacle.cause)}", err=True)
     with contextlib.suppress(TimedOutError):
-        for progress in itertools.chain((state,), later):
-            details = next((one for one in progress.services if one.name == service), None)
-            problem = "it is not deployed any more" if details is None else _why_not_ready(details)
-            if not problem or (details is not None and is_held_job(details)):
-                break
-            if progress is state:
-                click.echo(f"waiting for {name}: {printable(problem)}", err=True)
-    return problem
+        while obstacle is not None and not obstacle.is_final:
+            lacks_room = bool(obstacle.room_advice)
+            left_s = since + (min(ROOM_S, deadline_s) if lacks_room else deadline_s) - time.monotonic()
+            for state in watch_deployment(client, deployment, timeout_s=left_s, timeout_message=f"{name} is not ready"):
+                obstacle = _find_obstacle(state, service)
+                if obstacle is None or obstacle.is_final or bool(obstacle.room_advice) != lacks_room:
+                    break
+            else:
+                break  # the deployment was removed
+    return obstacle
 
 
 def _wait_for_others(client: ApiClient, deployment: str, restored: Collection[str], since: float) -> None:
     """Wait for the services without data, which the site needs as well. Their failure is no failure of the restore."""
     state = client.get(deployment_path(deployment, "/status"), DeploymentProgress)
     for name in (f"{deployment}/{one.name}" for one in state.services if one.desired_replicas):
-        if name not in restored and (problem := _wait_until_ready(client, name, since)):
-            click.echo(f"warning: {name} is not ready: {printable(problem)}\n  try: zlayer why {name}", err=True)
+        if name not in restored and (obstacle := _wait_until_ready(client, name, since)):
+            click.echo(f"warning: {name} is not ready: {obstacle.describe(name)}", err=True)
+
+
+def _find_obstacle(progress: DeploymentProgress, service: str) -> _Obstacle | None:
+    details = next((one for one in progress.services if one.name == service), None)
+    if details is None:
+        return _Obstacle("it is not deployed any more")
+    if not (cause := _why_not_ready(details)):
+        return None
+    advice = advise_room(progress.services, service)
+    for condition in details.conditions if advice else ():
+        cause = without_advice(cause, condition.fix)
+    return _Obstacle(cause, advice, is_final=is_held_job(details))
 
 
 def _why_not_ready(service: ServiceDetails) -> str:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from zlayer.cli.storage import data_backup
-from zlayer.cli.storage.restore_all import restore_all
+from zlayer.cli.storage.restore_all import _Obstacle, restore_all
 from zlayer.client.api_client import ApiError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataBackup
@@ -78,9 +78,9 @@ def test_the_services_without_data_are_awaited_too(capsys, monkeypatch) -> None:
         nodes=list,
     )
 
-    def wait(_client: object, name: str, _since: float) -> str:
+    def wait(_client: object, name: str, _since: float) -> _Obstacle | None:
         awaited.append(name)
-        return "it has crashed" if name == "shop/web" else ""
+        return _Obstacle("it has crashed") if name == "shop/web" else None
 
     monkeypatch.setattr("zlayer.cli.storage.restore_all._do_step", lambda *_, **__: "its data")
     monkeypatch.setattr("zlayer.cli.storage.restore_all._wait_until_ready", wait)
