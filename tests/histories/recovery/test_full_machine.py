@@ -1,27 +1,34 @@
 """A recovery on a machine with too little room brings the data back, and rolls no revision back."""
 
 import asyncio
+import math
 import re
 
 import pytest
 from msgspec.structs import replace
 
 from histories.recovery.apps import read_spec
-from histories.recovery.site import Site
+from histories.recovery.site import CONFIG, Site
 from histories.recovery.story import CATCH_UP_S, Story, read_rows, restore_all, until
 from histories.recovery.test_missing_data import lose_server
 from histories.recovery.test_recovery import play
+from histories.routes import call_route
 from histories.simulated_server import SERVER, CommandFailedError
+from zlayer.cli.storage.restore_all import ROOM_S
 from zlayer.config import SpecLimits
+from zlayer.control.scheduler.first_replicas import RECOVERY_S
+from zlayer.model.api import ServiceDetails
 from zlayer.model.deployment import Deployment
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.spec import parse
 
 LARGE = "resources: {memory: 11Gi}"  # a node has room for two such replicas
+TWO = "scale: {mode: fixed, replicas: 2}"
+SPREAD = "placement: {strategy: spread}"
 DEADLINE_S = 400.0
 
 
-def web_app(name: str, *fields: str, script: str = "serve") -> Deployment:
+def web_app(name: str, *fields: str, script: str = "serve", min_healthy_s: int = 0) -> Deployment:
     text = f"""\
 version: v1
 deployment: {name}
@@ -30,17 +37,17 @@ services:
   web:
     image: {{name: "web:1"}}
     command: {{args: ["{script}"]}}
-    update: {{min_healthy_time: 0s}}
+    update: {{min_healthy_time: {min_healthy_s}s}}
 """
     spec = parse(text + "".join(f"    {one}\n" for one in fields), source="app.yaml", limits=SpecLimits()).require()
     return replace(spec, services={"web": spec.services["web"]})
 
 
-async def add_web(site: Site, *fields: str, script: str = "serve") -> int:
+async def add_web(site: Site, *fields: str, script: str = "serve", min_healthy_s: int = 0) -> int:
     """Deploy the shop with this service `web`, and return the revision."""
     for name in [key[0] for key in site.cache.snapshot(site.tables.stats)]:
         await site._report(name)  # `depends` waits for a report since the start of the control process
-    spec, web = read_spec(site), web_app("shop", *fields, script=script).services
+    spec, web = read_spec(site), web_app("shop", *fields, script=script, min_healthy_s=min_healthy_s).services
     return (await site.control.admission.admit(replace(spec, services={**spec.services, **web}))).record.revision
 
 
@@ -79,7 +86,7 @@ def test_a_rollout_from_the_restored_state_is_rolled_back_only_by_an_operator() 
         await story.pass_time(DEADLINE_S)
         details = site.control.deployments.get("shop")
         assert (details.revision, read_spec(site).services["web"].secrets) == (revision, {"key": 2})
-        assert f"zlayer rollout undo shop --to {revision - 1}" in details.message
+        assert f"with the earlier value of secret key: zlayer rollout undo shop --to {revision - 1}" in details.message
         await site.control.run("rollout undo shop")
         assert read_spec(site).services["web"].secrets == {"key": 1}
 
@@ -205,5 +212,112 @@ def test_a_restored_database_on_a_smaller_machine_names_the_services_to_stop() -
             await site.control.run(command)
             await asyncio.sleep(CATCH_UP_S)
         assert await read_rows(site) == story.saved
+
+    play(steps)
+
+
+async def resize_server(site: Site, room_gib: int) -> None:
+    """Let the limits of the server's replicas add up to at most this size."""
+    node = (await site.tables.nodes.get(SERVER)).value
+    memory_bytes = math.ceil(room_gib * 2**30 / CONFIG.scheduler.memory_overcommit)
+    await site.tables.nodes.put(SERVER, replace(node, memory_bytes=memory_bytes))
+    await site._report(SERVER)  # `depends` waits for a report since the start of the control process
+
+
+async def describe_web(site: Site, deployment: str) -> ServiceDetails:
+    state = await call_route(site.control.deps, "GET", f"/api/v1/deployments/{deployment}/status")
+    return next(one for one in getattr(state, "content", state).services if one.name == "web")
+
+
+async def lose_two_apps(story: Story, places: int = 3) -> Site:
+    """Recover a database, two replicas that need it and are in a rollout, and two replicas of another app. Only the
+    database ran on the server, and the new server has room for `places` replicas."""
+    site, fields = story.site, (LARGE, TWO, SPREAD, "depends: [{service: db, condition: healthy}]")
+    await story.deploy("db", "postgres:17-format0", LARGE)
+    for number in range(95, 100):
+        await site.join(story.new_machine(f"node-{number}"))
+    await site.control.admission.admit(web_app("blog", LARGE, TWO, SPREAD))
+    await add_web(site, *fields)
+    await settle(site)
+    await add_web(site, *fields, script="serve again", min_healthy_s=200)
+    await story.backup()
+    site = await lose_server(story)
+    await resize_server(site, 11 * places)
+    return site
+
+
+async def restore_late(story: Story, site: Site) -> str:
+    """Type `restore --all` when the lost replicas were replaced, and the deadline of the rollout has passed."""
+    await asyncio.sleep(60.0)
+    await story.pass_time(DEADLINE_S)
+    output = await restore_all(site)
+    await asyncio.sleep(CATCH_UP_S)
+    return output
+
+
+def test_a_service_that_has_waited_for_its_database_gets_the_room_of_a_second_replica() -> None:
+    async def steps(story: Story) -> None:
+        await restore_late(story, site := await lose_two_apps(story))
+        assert (list_placed(site, "shop"), list_placed(site, "blog")) == (["db", "web"], ["web"])
+        assert (await describe_web(site, "shop")).replicas == 1
+
+    play(steps)
+
+
+def test_no_replica_stops_for_another_service_a_week_after_the_recovery() -> None:
+    async def steps(story: Story) -> None:
+        await restore_late(story, site := await lose_two_apps(story))
+        await site.control.run("stop shop/web")
+        await story.pass_time(RECOVERY_S)
+        await site.control.run("start shop/web")
+        await asyncio.sleep(CATCH_UP_S)
+        assert (list_placed(site, "shop"), list_placed(site, "blog")) == (["db"], ["web", "web"])
+
+    play(steps)
+
+
+def test_the_messages_after_a_restore_name_the_memory() -> None:
+    async def steps(story: Story) -> None:
+        texts = [await restore_late(story, site := await lose_two_apps(story))]
+        await story.pass_time(DEADLINE_S)
+        texts += [(await describe_web(site, name)).message for name in ("shop", "blog")]
+        assert all("too little memory" in text for text in texts), texts
+        assert not any("has its data" in text or "was removed" in text for text in texts), texts
+
+    play(steps)
+
+
+def test_a_failed_rollout_starts_with_the_present_cause() -> None:
+    async def steps(story: Story) -> None:
+        await restore_late(story, site := await lose_two_apps(story))
+        await story.pass_time(DEADLINE_S)
+        await resize_server(site, 40)
+        await asyncio.sleep(CATCH_UP_S)
+        present, _, earlier = (await describe_web(site, "shop")).message.partition("The rollout had failed before")
+        assert ("of 40960Mi" in present, "of 33792Mi" in earlier) == (True, True)
+
+    play(steps)
+
+
+@pytest.mark.parametrize(("places", "advice"), [(3, ["scale shop/web 1"]), (2, ["stop blog/web", "start blog/web"])])
+def test_the_restore_does_not_wait_for_replicas_without_room(places: int, advice: list[str]) -> None:
+    async def steps(story: Story) -> None:
+        site, started_at = await lose_two_apps(story, places), story.clock.now()
+        output = await restore_all(site)
+        assert story.clock.now() - started_at < 3 * ROOM_S
+        commands = re.findall(r"zlayer ([^;\n]+)", output.partition("warning: shop/web is not ready")[2])
+        assert commands == ["token create", *advice]
+        for command in advice:
+            await site.control.run(command)
+            await asyncio.sleep(CATCH_UP_S)
+        assert (await describe_web(site, "shop")).replicas == 1
+
+    play(steps)
+
+
+def test_no_advice_stops_a_database_for_a_service_without_data() -> None:
+    async def steps(story: Story) -> None:
+        output = await restore_all(await lose_two_apps(story, places=1))
+        assert ("too little memory" in output, "zlayer stop" in output) == (True, False)
 
     play(steps)
