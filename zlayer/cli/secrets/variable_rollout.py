@@ -17,6 +17,7 @@ from zlayer.model.api import DeploymentProgress
 from zlayer.model.diagnosis.room_advice_core import advise_room_after_roll_back
 from zlayer.model.security.secrets import SecretView
 from zlayer.model.security.variables import VariablesRequest, VariablesResult, VariablesRevision
+from zlayer.model.storage.missing_data_core import waits_for_data
 from zlayer.model.verdict_core import is_held_job
 
 PAUSE_S = 10.0  # until the server shows the pause in the new revision; usually some milliseconds
@@ -88,8 +89,9 @@ def _explain_failure(
         if any(service.awaits_decision or is_held_job(service) for service in state.services):
             raise exc
         fix = f"with a working value: {change.command}; or: zlayer rollout undo {name}; for more: zlayer why {name}"
-        if any(condition.kind == "no-room" for service in state.services for condition in service.conditions):
-            fix = exc.fix
+        lacks_room = any(condition.kind == "no-room" for service in state.services for condition in service.conditions)
+        if lacks_room or any(waits_for_data(service.scale) for service in state.services):
+            fix = exc.fix  # another value would not help
         raise DeployFailedError(f"{exc.what}. The change of {change.names} stays stored", why=exc.why, fix=fix) from exc
     if failed == revision.revision:
         advice = f"with a working value: {change.command}"
