@@ -41,8 +41,9 @@ def test_a_hung_disk_and_a_snapshot_lose_no_row() -> None:
         assert {ack.row for ack in world.acks} <= asyncio.run(world.read_database())[0]
         server.wait(lambda: asyncio.run(world.read_standby())["state"] == "streaming", "the next standby", 120)
         assert set(server.node_states().values()) == {"ready"}, "the disk has blocked the node's reports"
-        status = server.zlayer("status", check=False)
-        assert (status.returncode, f"the disk of {roles['standby']} does not work" in status.stdout) == (1, True)
+        problem = f"the disk of {roles['standby']} does not work"  # the failover may end before this report
+        server.wait(lambda: problem in server.zlayer("status", check=False).stdout, "the problem of the disk")
+        assert server.zlayer("status", check=False).returncode == 1
 
 
 def test_a_node_without_its_private_network_is_ready_only_if_it_can_serve_a_site() -> None:
