@@ -56,6 +56,7 @@ def assert_no_private_file(server: AppServer) -> None:
     assert server.node.inside("sh", "-c", script, CANARY) == ""
 
 
+@pytest.mark.long
 def test_express_with_a_worker_keeps_data_and_secrets_when_a_fresh_clone_ships(
     server: AppServer, tmp_path: Path
 ) -> None:

@@ -86,6 +86,7 @@ def test_the_printed_line_repairs_a_dockerfile_that_keeps_all_caches(server: App
     server.type(folder, "down", "former")
 
 
+@pytest.mark.long
 def test_the_migrations_that_drizzle_1_generates_run_also_from_a_fresh_checkout(
     server: AppServer, tmp_path: Path
 ) -> None:

@@ -290,11 +290,11 @@ def a_cron_fails(shop: Shop) -> Story:
 FIRST_WEEK: tuple[Incident, ...] = (
     a_deploy_breaks_a_path,
     a_cron_locks_a_table,
-    memory_leaks,
     the_disk_is_full,
     the_database_is_down,
 )
 OTHERS: tuple[Incident, ...] = (
+    memory_leaks,
     the_database_is_stopped,
     the_database_is_frozen,
     the_database_hangs,
