@@ -286,6 +286,28 @@ async def test_the_last_copy_of_a_database_is_kept_and_can_take_over(tmp_path: P
         assert databases.rows[other, DATA] == {1}
 
 
+@pytest.mark.parametrize("has_secret", [True, False])
+async def test_a_standby_that_is_deployed_again_during_its_removal_is_built_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_secret: bool
+) -> None:
+    remove, has_paused = Secrets.remove, asyncio.Event()
+
+    async def interrupt(secrets: Secrets, name: str) -> None:
+        if not has_secret:
+            await remove(secrets, name)
+        has_paused.set()
+        raise UnreachableError("the store does not answer")
+
+    async with streaming(tmp_path) as (cluster, databases, standbys, _, other):
+        monkeypatch.setattr(Secrets, "remove", interrupt)
+        text = TEXT.replace("NODES", "n2, n3").replace("    standby: {}\n", "")
+        await cluster.admission.admit(parse(text, source="shop.yaml", limits=SpecLimits()).require())
+        await until(standbys, lambda _: has_paused.is_set())
+        await deploy(cluster)
+        await until(standbys, lambda view: view.state == "streaming" and databases.runs("shop-db-standby", other))
+        assert databases.rows[other, COPY] == {1}
+
+
 async def test_a_standby_that_no_longer_replies_does_not_count_as_current(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

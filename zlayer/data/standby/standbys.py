@@ -241,6 +241,13 @@ class Standbys:
         )
         await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(key, accepted),))
 
+    async def _give_up(self, key: Key, stored: Record[StandbyRecord]) -> None:
+        """Record that the standby's data and login are about to go. If the service gets a standby again before the
+        removal has ended, that one is built anew."""
+        records = self._tables.standbys
+        given_up = msgspec.structs.replace(stored.value, build="", period="", is_synchronous=False)
+        await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(key, given_up),))
+
     async def _remove(self, key: Key, stored: Record[StandbyRecord]) -> None:
         """Remove the standby of a service that no longer has one."""
         try:
@@ -257,6 +264,9 @@ class Standbys:
                 return
             if stored.value.is_only_copy and (deployed is None or deployed.deleting):
                 return  # data survives `zlayer down`
+            if stored.value.build and not self._cache.find(self._tables.deployments, stored.value.copy.lower()).value:
+                await self._give_up(key, stored)
+                return
             async with asyncio.timeout(TURN_S):
                 is_removed = await remove_copy(self._parts, stored.value, key[0])
             if is_removed:
