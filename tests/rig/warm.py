@@ -207,6 +207,8 @@ def settle(inside: int | None, folder: str, streams: Sequence[int]) -> None:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    # The inherited object remembers that its former file was seekable
+    sys.stdin = os.fdopen(0, encoding=sys.stdin.encoding, errors=sys.stdin.errors, closefd=False)
 
 
 class End:
