@@ -19,11 +19,8 @@ def next_release(folder: Path) -> Path:
     own = f"KNOWN = Editions(oldest={KNOWN.oldest}, newest={KNOWN.newest})"
     newer = f"KNOWN = Editions(oldest={KNOWN.newest}, newest={KNOWN.newest + 1})"
     _rewrite(package / "model" / "editions.py", own, newer)
-    _rewrite(
-        package / "model" / "editions.py",
-        '"Endpoint.hidden": ',
-        f'{NEW_FIELD!r}: {KNOWN.newest + 1}, "Endpoint.hidden": ',
-    )
+    entry = '"PerNodeScale": '
+    _rewrite(package / "model" / "editions.py", entry, f"{NEW_FIELD!r}: {KNOWN.newest + 1}, {entry}")
     _rewrite(package / "__init__.py", f'__version__ = "{__version__}"', f'__version__ = "{NEXT}"')
     return folder
 
