@@ -80,7 +80,6 @@ def test_each_file_survives_or_ship_stops_and_its_advice_works(server: AppServer
     server.type(app.folder, "down", app.folder.name)
 
 
-@pytest.mark.long
 def test_a_first_ship_keeps_a_database_and_a_terminal_is_offered_the_rest(server: AppServer, tmp_path: Path) -> None:
     stores = [Store("wal", "notes.db"), Store("json", "guests.json", is_seeded=True), Store("uploads", "received")]
     others = {"Procfile": "worker: node idle.js\n", "idle.js": "setInterval(() => {}, 1000);"}
@@ -120,7 +119,6 @@ def test_a_terminal_is_asked_before_files_are_deleted(server: AppServer, tmp_pat
     server.type(app.folder, "down", "asked")
 
 
-@pytest.mark.long
 def test_a_fresh_checkout_keeps_the_database_of_the_first_ship_or_stops(server: AppServer, tmp_path: Path) -> None:
     stores = [Store("wal", "notes.db")]
     app = ShippedApp(server, tmp_path / "first/fresh", stores)
@@ -140,7 +138,6 @@ def test_a_fresh_checkout_keeps_the_database_of_the_first_ship_or_stops(server: 
     server.type(tmp_path, "down", "fresh")
 
 
-@pytest.mark.long
 def test_an_own_dockerfile_loses_its_database_only_on_purpose(server: AppServer, tmp_path: Path) -> None:
     stores = [Store("wal", "notes.db")]
     files = {
