@@ -61,8 +61,17 @@ test: setup-test $(if $(AREA),setup-debian13) ## linters, C tests, unit tests, a
 	    cut -f2 $(LEFT_OUT) | sort | uniq -c; }
 
 test-more: need-privileges setup-debian13 ## C tests with sanitizers, and all other tests except the long ones
-	@$(MAKE) --no-print-directory -k -j2 --output-sync=line test-c-variants collected TIER=more
-	$(PYTEST) $(XDIST) --again-alone --tier more tests
+	@$(MAKE) --no-print-directory -j2 pytest-more built-c-variants
+	@$(MAKE) --no-print-directory -k -j2 --output-sync=line test-c-variants
+
+.PHONY: pytest-more built-c-variants
+pytest-more:
+	@$(MAKE) --no-print-directory collected TIER=more
+	MAKEFLAGS= $(PYTEST) $(XDIST) --again-alone --tier more tests
+# Compiles while the tests of Python wait. `test-c-variants` completes the build, and reports its errors.
+built-c-variants:
+	@nice -n 19 $(MAKE) -s -C csrc -k check-warnings >/dev/null 2>&1 || true
+	@nice -n 19 $(MAKE) -s -C csrc -k SAN=address,undefined tests >/dev/null 2>&1 || true
 
 .PHONY: collected
 collected: setup-test # compiles the tests once; otherwise each worker of a new clone would

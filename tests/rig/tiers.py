@@ -6,6 +6,7 @@ tier is defined as the rest, so that every test is in exactly one.
 """
 
 import os
+import zlib
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from zlayer.base.privileges import find_missing_privileges
 
 TESTS = Path(__file__).parents[1]
 FIRST_FOLDERS = (TESTS / "unit", TESTS / "histories")
+SLOW_FOLDERS = [TESTS / "cluster", TESTS / "e2e", TESTS / "histories"]  # a single test can take minutes
 LEFT_OUT = "left out"
 
 
@@ -52,14 +54,39 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if (tier := config.getoption("--tier")) is not None:
         folders = _list_first_folders(config)
         selected = [item for item in items if _choose_tier(item, folders) == tier]
-        # End-to-end tests mostly wait, so they start first, and the unit tests use the CPUs meanwhile.
-        items[:] = sorted(selected, key=lambda item: item.get_closest_marker("smoke") is None)
+        workers = getattr(config, "workerinput", {}).get("workercount", 1)
+        items[:] = order_for_workers(selected, workers)
     if (missing := find_missing_privileges()) is not None:
         for item in items:
             if item.get_closest_marker("root"):
                 # The test cannot create namespaces or control groups. `make test` counts these skips, and CI has
                 # none, because `make test-more` refuses without the privileges.
                 item.add_marker(pytest.mark.skip(reason=f"{LEFT_OUT}: {missing}"))
+
+
+def order_for_workers(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
+    """Return the tests in an order in which each worker begins with slow ones, so that all end at about the same time.
+
+    xdist gives each worker an equal, contiguous share. The tests of a slow file stay together, because they share
+    fixtures. The files are mixed, so that tests which wait run beside tests which compute.
+    """
+    slow_files: dict[str, list[pytest.Item]] = {}
+    quick = []
+    for item in items:
+        if _is_in_folders(item.path, SLOW_FOLDERS):
+            slow_files.setdefault(item.path.name, []).append(item)
+        else:
+            quick.append(item)
+    shares: list[list[pytest.Item]] = [[] for _ in range(workers)]
+    for name in sorted(slow_files, key=lambda name: zlib.crc32(name.encode())):
+        min(shares, key=len).extend(slow_files[name])
+    ordered: list[pytest.Item] = []
+    for number, share in enumerate(shares):
+        size = (len(items) - len(ordered)) // (workers - number)
+        room = max(0, size - len(share))
+        ordered += share + quick[:room]
+        del quick[:room]
+    return ordered
 
 
 class LeftOutList:

@@ -1,12 +1,16 @@
 """Each test that is not long belongs to exactly one tier, and tests that cannot run are listed."""
 
 import os
+import random
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from rig.seeds import choose_seed
+from rig.tiers import TESTS, order_for_workers
 
 RIG = Path(__file__).parents[2] / "rig"
 FILES = {
@@ -66,6 +70,27 @@ def test_an_unknown_area_is_refused_with_the_known_ones(tmp_path):
 def test_tests_that_need_privileges_are_left_out_and_listed(tmp_path):
     assert run_pytest(tmp_path, "--tier=first", missing="uid 0 lacks CAP_NET_ADMIN")[:2] == (0, ["smoke", "unit"])
     assert (tmp_path / "left-out").read_text() == "unit/test_a.py::test_unit_root\tuid 0 lacks CAP_NET_ADMIN\n"
+
+
+def make_items(folder, sizes):
+    paths = (TESTS / folder / f"test_{folder}_{number}.py" for number in range(len(sizes)))
+    return [SimpleNamespace(path=path) for path, size in zip(paths, sizes, strict=True) for _ in range(size)]
+
+
+def test_each_worker_begins_with_slow_tests():
+    items = make_items("cluster", [2, 2]) + make_items("e2e", [2, 2]) + make_items("unit", [33])
+    ordered = order_for_workers(items, workers=4)
+    slow_places = [place for place, item in enumerate(ordered) if item.path.parent.name != "unit"]
+    assert slow_places == [0, 1, 10, 11, 20, 21, 30, 31]
+
+
+def test_the_order_has_each_test_once():
+    draw = random.Random(choose_seed())
+    for _ in range(500):
+        sizes = {folder: draw.choices((1, 2, 30), k=draw.randrange(5)) for folder in ("cluster", "e2e", "unit")}
+        items = [item for folder in sizes for item in make_items(folder, sizes[folder])]
+        workers = draw.randint(1, 8)
+        assert sorted(map(id, order_for_workers(items, workers))) == sorted(map(id, items)), (sizes, workers)
 
 
 def test_ci_selects_a_real_test_of_each_promise():
