@@ -7,6 +7,8 @@ PYTEST := $(PYTHON) -m pytest
 BUILD_SITE := PYTHONPATH=build/site-packages $(PYTHON) -m mkdocs build --strict
 # Most tests wait longer than they compute: four workers use two CPUs.
 XDIST := -n 4 --dist worksteal
+# The tests of the second tier wait even more.
+XDIST_MORE := -n 5 --dist worksteal
 
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-test run test test-more test-long test-unit test-sanitized lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root need-privileges
@@ -67,7 +69,7 @@ test-more: need-privileges setup-debian13 ## C tests with sanitizers, and all ot
 .PHONY: pytest-more built-c-variants
 pytest-more:
 	@$(MAKE) --no-print-directory collected TIER=more
-	MAKEFLAGS= $(PYTEST) $(XDIST) --again-alone --tier more tests
+	MAKEFLAGS= $(PYTEST) $(XDIST_MORE) --again-alone --tier more tests
 # Compiles while the tests of Python wait. `test-c-variants` completes the build, and reports its errors.
 built-c-variants:
 	@nice -n 19 $(MAKE) -s -C csrc -k check-warnings >/dev/null 2>&1 || true

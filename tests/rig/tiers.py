@@ -16,6 +16,7 @@ from zlayer.base.privileges import find_missing_privileges
 TESTS = Path(__file__).parents[1]
 FIRST_FOLDERS = (TESTS / "unit", TESTS / "histories")
 SLOW_FOLDERS = [TESTS / "cluster", TESTS / "e2e", TESTS / "histories"]  # a single test can take minutes
+SLOWEST_FILE = TESTS / "histories/test_senders.py"  # takes half as long as the whole first tier
 LEFT_OUT = "left out"
 
 
@@ -70,16 +71,16 @@ def order_for_workers(items: list[pytest.Item], workers: int) -> list[pytest.Ite
     xdist gives each worker an equal, contiguous share. The tests of a slow file stay together, because they share
     fixtures. The files are mixed, so that tests which wait run beside tests which compute.
     """
-    slow_files: dict[str, list[pytest.Item]] = {}
+    slow_files: dict[Path, list[pytest.Item]] = {}
     quick = []
     for item in items:
         if _is_in_folders(item.path, SLOW_FOLDERS):
-            slow_files.setdefault(item.path.name, []).append(item)
+            slow_files.setdefault(item.path, []).append(item)
         else:
             quick.append(item)
     shares: list[list[pytest.Item]] = [[] for _ in range(workers)]
-    for name in sorted(slow_files, key=lambda name: zlib.crc32(name.encode())):
-        min(shares, key=len).extend(slow_files[name])
+    for path in sorted(slow_files, key=_rank_slow_file):
+        min(shares, key=len).extend(slow_files[path])
     ordered: list[pytest.Item] = []
     for number, share in enumerate(shares):
         size = (len(items) - len(ordered)) // (workers - number)
@@ -100,6 +101,10 @@ class LeftOutList:
         if isinstance(report.longrepr, tuple) and (reason := report.longrepr[2].partition(f"{LEFT_OUT}: ")[2]):
             with self._path.open("a") as file:
                 file.write(f"{report.nodeid}\t{reason}\n")
+
+
+def _rank_slow_file(path: Path) -> tuple[bool, int]:
+    return path != SLOWEST_FILE, zlib.crc32(path.name.encode())
 
 
 def _choose_tier(item: pytest.Item, first_folders: list[Path]) -> str:
