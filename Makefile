@@ -37,7 +37,7 @@ setup-long: # further requirements of the tests marked `long`
 	@[ -x build/targets/bin/minio ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/targets -c conda-forge minio-server mongodb mongo-tools
 	@command -v npm >/dev/null || [ -x build/oidc-provider/bin/npm ] || ! command -v micromamba >/dev/null || \
-	    micromamba create -q -y -p build/oidc-provider -c conda-forge nodejs=22
+	    micromamba create -q -y -p build/oidc-provider -c conda-forge nodejs=26
 	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/oidc-provider/node_modules/oidc-provider ] || ! command -v npm >/dev/null || \
 	    npm install --silent --prefix build/oidc-provider --no-audit --no-fund --ignore-scripts oidc-provider@8.8.1
 	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/http-cache-tests/node_modules/http-cache-tests ] || ! command -v npm >/dev/null || \
@@ -87,8 +87,12 @@ test-client: ## the tests of the command line that need no node, against the ins
 	packaging/test_client.sh $(PYTHON3)
 
 .PHONY: test-newest
-test-newest: setup-test ## the build with GCC 15, and the unit tests on Python 3.14
+test-newest: setup-test ## the build with GCC 15
 	packaging/newest_tools.sh
+
+.PHONY: test-oldest
+test-oldest: setup-test ## the unit tests on the distribution's Python, with which servers compile zlayer
+	packaging/oldest_python.sh
 
 .PHONY: setup-unit
 setup-unit:

@@ -34,15 +34,19 @@ if [[ " $* " == *" test "* ]]; then
 fi
 
 # 2. Python environment ----------------------------------------------------------------------------------------------
-lock_sum=$(sha256sum requirements.lock | cut -d' ' -f1)
+# The version of .python-version; on a machine without it, the distribution's, as on a server that compiles zlayer.
+# The real path, because tests start it as other users, who cannot enter a version manager's folder in /root.
+python=$("python$(cat .python-version)" -c 'import os, sys; print(os.path.realpath(sys.executable))' 2>/dev/null) ||
+  python=$(realpath /usr/bin/python3)
+lock_sum="$(sha256sum requirements.lock | cut -d' ' -f1) $python"
 compiling=
 if [ ! -x .venv/bin/python ] || [ "$(cat .venv/lock.sha256 2>/dev/null)" != "$lock_sum" ]; then
-  say "making .venv from requirements.lock"
+  say "making .venv from requirements.lock, with $python"
   make -s -C csrc -j2 >/dev/null 2>&1 9>&- & # in parallel with pip, which uses one CPU; step 3 reports errors
   programs=$!
   # Uses a current pip: Debian's needs four times as long for the same packages.
   pip=(.venv/bin/pip install --disable-pip-version-check --no-compile --no-deps --require-hashes)
-  { /usr/bin/python3 -m venv .venv && "${pip[@]}" -r packaging/pip.lock && "${pip[@]}" -r requirements.lock; } >>"$log" 2>&1 ||
+  { "$python" -m venv --clear .venv && "${pip[@]}" -r packaging/pip.lock && "${pip[@]}" -r requirements.lock; } >>"$log" 2>&1 ||
     { tail -n 20 "$log" >&2; echo "pip failed; the whole output is in $log" >&2; exit 1; }
   .venv/bin/python -m compileall -q .venv/lib >>"$log" 2>&1 9>&- & # some packages contain files for other versions of Python
   compiling=$!
@@ -53,7 +57,7 @@ fi
 for section in "$@"; do
   lock=packaging/$section.lock packages=build/$section-packages
   [ -f "$lock" ] || continue
-  section_sum=$(sha256sum "$lock" | cut -d' ' -f1)
+  section_sum="$(sha256sum "$lock" | cut -d' ' -f1) $python"
   [ "$(cat "$packages/lock.sha256" 2>/dev/null)" != "$section_sum" ] || continue
   say "installing $lock"
   rm -rf "$packages"

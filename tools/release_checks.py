@@ -84,6 +84,7 @@ def define_long_suite(group: tuple[str, ...]) -> Suite:
 SUITES = (
     Suite("test", (".",)),
     Suite("test-more", (".",)),
+    Suite("test-oldest", (*ON_NODES, "tests/unit")),
     Suite("test-sanitized", CHANGED_C, variables="SANITIZERS=address,undefined", passed_at=LAST_RELEASE),
     Suite("fuzz", CHANGED_C, variables="FUZZ_SECONDS=30", passed_at=LAST_RELEASE),
     Suite("test-histories", HISTORIES, variables="FIRST=new PAIRS=no SIMULATED=250 RECOVERIES=60 SENDERS=24 REAL=2"),
@@ -93,7 +94,8 @@ SUITES = (
 )
 ALL_SUITES = (
     Suite("test", (".",)),
-    Suite("test-newest", (*ON_NODES, "tests/unit")),
+    Suite("test-oldest", (*ON_NODES, "tests/unit")),
+    Suite("test-newest", (*C_PRODUCT, "packaging/newest_tools.sh")),
     Suite("test-more", (".",)),
     Suite("test-sanitized", DATA_PLANE),
     *map(define_long_suite, LONG_GROUPS),

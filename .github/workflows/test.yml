@@ -20,11 +20,14 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: {fetch-depth: 0, persist-credentials: false}  # tests run earlier releases from the history
-      - run: sudo .ci/run
+      - uses: actions/setup-python@v6  # reads .python-version
+      - run: sudo env "PATH=$PATH" .ci/run
   client:
     runs-on: macos-latest
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v6
         with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.15"}  # the client does not need orjson
       - run: make test-client

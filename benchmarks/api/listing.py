@@ -43,7 +43,9 @@ class Listing:
         secret = secrets.token_urlsafe(48)
         (folder / "secret").write_text(secret)
         (folder / "list.json").write_bytes(self._stage.client.raw("GET", PATH))
-        peers_token = jwt.encode({"sub": "bench", "exp": int(time.time()) + TOKEN_LIFE_S}, secret, "HS256")
+        peers_token = jwt.encode(
+            {"sub": "bench", "exp": int(time.time()) + TOKEN_LIFE_S}, jwt.Key.load(secret, "HS256")
+        )
         with contextlib.ExitStack() as stack:
             serve = self._stage.serve
             pin(serve, PROXY_CPU)

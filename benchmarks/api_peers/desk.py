@@ -33,7 +33,7 @@ class Desk:
     """Verifies each token once and remembers it until it expires."""
 
     def __init__(self, secret: str) -> None:
-        self._secret = secret
+        self._key = jwt.Key.load(secret, "HS256")
         self._ends: dict[str, float] = {}
         self._allowances = RateLimiter(Rate(PER_S, 2 * PER_S))
 
@@ -43,7 +43,7 @@ class Desk:
         ends_at = self._ends.get(token, 0.0)
         if ends_at <= time.time():
             try:
-                claims = jwt.decode(token, self._secret, ["HS256"])
+                claims = jwt.decode(token, self._key)
             except jwt.PyJWTError as exc:
                 raise RefusedError(401) from exc
             ends_at = self._ends[token] = claims["exp"]

@@ -47,7 +47,9 @@ pip=(.venv/bin/python -m pip --disable-pip-version-check -qq install --no-deps -
 download() { # FOLDER PLATFORM FILE: wheels of that processor, unpacked
   [ "$(cat "$1.key" 2>/dev/null)" = "$(sha256sum <"$3")" ] && return
   rm -rf "$1"
-  "${pip[@]}" --require-hashes --target "$1" $(printf -- '--platform %s ' manylinux_2_17_$2 manylinux2014_$2 manylinux_2_28_$2 manylinux_2_31_$2) -r "$3"
+  # pip would compare this marker with its own Python, not with that of the archive.
+  sed "s/ ; python_full_version < '3.14'//" "$3" >"$1.lock"
+  "${pip[@]}" --require-hashes --target "$1" $(printf -- '--platform %s ' manylinux_2_17_$2 manylinux2014_$2 manylinux_2_28_$2 manylinux_2_31_$2) -r "$1.lock"
   sha256sum <"$3" >"$1.key"
 }
 download "$root/out/build-packages" x86_64 "$scripts/build.lock"

@@ -26,6 +26,8 @@ from rig.seeds import choose_seed
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
+from zlayer.base import system_calls
+
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1500)]
 
 SECONDS = float(os.environ.get("CLUSTER_SECONDS") or 420)
@@ -60,8 +62,8 @@ def servers(cluster: Cluster) -> Iterator[list[Server]]:
             server = Server(machine.name, machine.space, machine.data / "member")
             server.others = lambda machine=machine: [machine.server_pid()]
             machine.stop_server()
-            running = os.pidfd_open(server.etcd())
-            signal.pidfd_send_signal(running, signal.SIGTERM)
+            running = system_calls.pidfd_open(server.etcd())
+            system_calls.pidfd_send_signal(running, signal.SIGTERM)
             assert select.select([running], [], [], 30)[0], "etcd does not end"
             os.close(running)
             server.disk = made.enter_context(contextlib.closing(Disk(machine.space, machine.data / "member" / "etcd")))

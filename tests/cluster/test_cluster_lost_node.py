@@ -1,12 +1,11 @@
 """A worker that stops reporting, with the default timeouts. Its containers keep running, as behind a broken link."""
 
-import os
-import signal
-
 import pytest
 from rig.cluster import Machine, cluster_of
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
+
+from zlayer.base import system_calls
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
@@ -27,15 +26,15 @@ def test_replicas_of_a_lost_node_are_replaced_and_a_singleton_only_after_it_stop
         server.deploy(deployment("shop", web=service(replicas=4)))
         assert (replica_nodes(server, "only/one"), set(replica_nodes(server, "shop/web"))) == (["2"], {"1", "2"})
         pid = next(replica["pid"] for replica in server.replicas("only/one"))
-        held = os.pidfd_open(pid)
+        held = system_calls.pidfd_open(pid)
         with steady_load(server, 30) as load:
             worker.kill_server()
             server.wait(lambda: replica_nodes(server, "shop/web") == ["1"] * 4, "the others to be replaced", 60)
             assert replica_nodes(server, "only/one") == []
-            signal.pidfd_send_signal(held, 0)  # the process still exists
+            system_calls.pidfd_send_signal(held, 0)  # the process still exists
             server.wait(lambda: replica_nodes(server, "only/one") == ["1"], "the singleton to start on the server", 150)
             with pytest.raises(ProcessLookupError):
-                signal.pidfd_send_signal(held, 0)
+                system_calls.pidfd_send_signal(held, 0)
         assert load.failed == 0
         worker.start()
         worker.wait(lambda: not list((worker.run / "containers").iterdir()), "the replaced ones to end")

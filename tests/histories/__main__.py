@@ -6,8 +6,8 @@ import logging
 import sys
 import time
 import traceback
-from concurrent.futures import ProcessPoolExecutor
 
+from histories.pools import make_forked_pool
 from histories.simulated import method_of, simulate
 from histories.steps import has_edits, make_history, shrink
 
@@ -51,7 +51,7 @@ def main() -> int:
     run = run_real if asked.real else run_simulated
     seeds = (seed for seed in itertools.count(asked.first) if has_edits(seed) or not asked.edits)
     failed = 0
-    with ProcessPoolExecutor(asked.jobs) as pool:
+    with make_forked_pool(asked.jobs) as pool:
         for count, has_passed in enumerate(pool.map(run, itertools.islice(seeds, asked.count)), start=1):
             failed += not has_passed
             if count % REPORTED == 0 or count == asked.count:

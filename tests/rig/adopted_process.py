@@ -6,13 +6,15 @@ import select
 import signal
 import subprocess
 
+from zlayer.base import system_calls
+
 
 class AdoptedProcess:
     """The exit status of such a process is unknown; `returncode` is always 0."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._descriptor = os.pidfd_open(pid)
+        self._descriptor = system_calls.pidfd_open(pid)
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
@@ -30,7 +32,7 @@ class AdoptedProcess:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            signal.pidfd_send_signal(self._descriptor, number)
+            system_calls.pidfd_send_signal(self._descriptor, number)
 
     def terminate(self) -> None:
         self.send_signal(signal.SIGTERM)

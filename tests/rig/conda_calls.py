@@ -1,5 +1,5 @@
-"""The `sitecustomize` of `make test-newest`. The Python of conda-forge is built for glibc 2.17, so it lacks system
-calls that the Python of each supported distribution has. This module takes them from the machine's C library."""
+"""Lets releases before 0.7.0 run on the Python of conda-forge, which is built for glibc 2.17 and lacks system calls
+that they use. This module takes them from the machine's C library."""
 
 import ctypes
 import fcntl
@@ -18,8 +18,7 @@ def _checked(result):
 
 def _spawn(path, argv, env, *, setsid=False, **options):
     if setsid:
-        words = [word for word in argv[1:] if word != "-S"]  # with -S, a Python would not load this module
-        path, argv = "/usr/bin/setsid", ["setsid", path, *words]
+        path, argv = "/usr/bin/setsid", ["setsid", path, *argv[1:]]
     return _SPAWN(path, argv, env, **options)
 
 

@@ -32,6 +32,9 @@ def unpack_source(folder: Path, commit: str) -> None:
     if archive.returncode != 0:
         pytest.skip(f"this clone is shallow and has no {commit} to build: `git fetch --unshallow`")
     subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True, timeout=60)
+    shutil.copy(Path(__file__).with_name("conda_calls.py"), folder / "zlayer")
+    with (folder / "zlayer/__init__.py").open("a") as package:
+        package.write("import zlayer.conda_calls\n")
 
 
 def _build(folder: Path, commit: str) -> None:

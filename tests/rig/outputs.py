@@ -110,7 +110,7 @@ def outputs() -> Iterator[tuple[str, list[str]]]:
     for form in ("full", "plain"):
         with tempfile.TemporaryDirectory() as folder, _surroundings(Path(folder), form) as env:
             words = {"FILE": str(FILES / f"{form}.yaml"), "PLAIN": str(FILES / "plain.yaml")}
-            words["JWT"] = jwt.encode({"sub": TEXT}, "k" * 32)
+            words["JWT"] = jwt.encode({"sub": TEXT}, jwt.Key.load("k" * 32, "HS256"))
             for command, forms in COMMANDS.items():
                 for arguments in forms:
                     argv = [words.get(word, word) for word in f"{command} {arguments}".split()]

@@ -8,6 +8,7 @@ import shutil
 import tempfile
 from collections.abc import Sequence
 
+from zlayer.base import system_calls
 from zlayer.base.process import Child, stop_process_group
 from zlayer.errors import MissingToolError
 
@@ -22,8 +23,8 @@ PACK = ("tar", "--create", "--format=posix", "--pax-option=delete=atime,delete=c
 
 def open_scratch_file(name: str) -> int:
     """Return the descriptor of a file without a path."""
-    with contextlib.suppress(AttributeError):  # `import docker` may run on conda's Python, which lacks this call
-        return os.memfd_create(name, os.MFD_CLOEXEC)
+    with contextlib.suppress(OSError):  # `import docker` may run on a C library without this call
+        return system_calls.memfd_create(name)
     with tempfile.TemporaryFile(prefix=name) as file:
         return os.dup(file.fileno())
 
@@ -58,7 +59,7 @@ class Pipeline:
                 )
         pipes = [os.pipe2(os.O_CLOEXEC) for _ in commands]
         with contextlib.ExitStack() as stack:
-            inputs, outputs = zip(*pipes, strict=True)
+            inputs, outputs = tuple(reads for reads, _ in pipes), tuple(writes for _, writes in pipes)
             if is_read:
                 self._open_end, inputs = inputs[-1], (-1, *inputs[:-1])
             else:

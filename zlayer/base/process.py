@@ -17,7 +17,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from zlayer.base import oom_scores
+from zlayer.base import oom_scores, system_calls
 from zlayer.base.files import write_small_file
 from zlayer.errors import MissingToolError, ProcessFailedError
 
@@ -98,8 +98,8 @@ class Child:
 
 def _watch_exit(pid: int) -> int:
     """Return a descriptor that becomes readable when a child exits. It is not reaped yet, so the PID is still its."""
-    with contextlib.suppress(OSError, AttributeError):  # `import docker` may run on a kernel before 5.3
-        return os.pidfd_open(pid)
+    with contextlib.suppress(OSError):  # `import docker` may run on a kernel before 5.3
+        return system_calls.pidfd_open(pid)
     reads, writes = os.pipe()
 
     def wait() -> None:
@@ -225,7 +225,7 @@ def _create_input(data: bytes, stack: contextlib.ExitStack) -> int:
     """Return a descriptor from which the child reads `data`. A memfd, so that no task has to write to a pipe."""
     if not data:
         return subprocess.DEVNULL
-    descriptor = os.memfd_create("input", os.MFD_CLOEXEC)
+    descriptor = system_calls.memfd_create("input")
     stack.callback(os.close, descriptor)
     with open(descriptor, "wb", closefd=False) as file:
         file.write(data)

@@ -3,12 +3,12 @@
 import argparse
 import sys
 import traceback
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
 from histories.failover.real import run_on_nodes
 from histories.failover.simulated import simulate
 from histories.failover.steps import make_history
+from histories.pools import make_forked_pool
 
 
 def run(seed: int, *, is_real: bool) -> bool:
@@ -29,7 +29,7 @@ def main() -> int:
     parser.add_argument("--real", action="store_true", help="on real nodes; needs root, and takes minutes for each")
     parser.add_argument("--jobs", type=int, default=1, help="number of histories that run at once")
     asked = parser.parse_args()
-    with ProcessPoolExecutor(asked.jobs) as pool:
+    with make_forked_pool(asked.jobs) as pool:
         passed = sum(pool.map(partial(run, is_real=asked.real), range(asked.first, asked.first + asked.count)))
     print(f"{asked.count} histories, {asked.count - passed} with a violation")
     return int(passed < asked.count)

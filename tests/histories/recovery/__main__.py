@@ -4,8 +4,8 @@ import argparse
 import collections
 import gc
 import sys
-from concurrent.futures import ProcessPoolExecutor
 
+from histories.pools import make_forked_pool
 from histories.recovery.invariants import list_pairs, make_history, simulate
 from histories.recovery.story import STEPS
 
@@ -21,7 +21,7 @@ def main() -> int:
     failed, succeeded = 0, collections.Counter()
     gc.freeze()  # with the next line, this saves a quarter of the time
     gc.set_threshold(50_000)
-    with ProcessPoolExecutor(asked.jobs) as pool:
+    with make_forked_pool(asked.jobs) as pool:
         for count, (violation, done) in enumerate(pool.map(simulate, histories), start=1):
             succeeded.update(done)
             failed += bool(violation)

@@ -55,3 +55,15 @@ async def test_silent_clients_do_not_delay_others(tmp_path: Path) -> None:
 async def _close(writer: asyncio.StreamWriter) -> None:
     writer.close()
     await writer.wait_closed()
+
+
+async def test_a_request_without_a_host_is_answered(tmp_path: Path) -> None:
+    async with serving(tmp_path, controllers=False) as api:
+        assert (await api.raw(b"GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
+
+
+async def test_an_unknown_upgrade_with_a_body_gets_one_response(tmp_path: Path) -> None:
+    hidden = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n"
+    head = b"GET /nope HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: h2c\r\nContent-Length: %d\r\n\r\n"
+    async with serving(tmp_path, controllers=False) as api:
+        assert re.findall(rb"HTTP/1.1 (\d+)", await api.raw(head % len(hidden) + hidden)) == [b"404"]

@@ -18,6 +18,7 @@ import pytest
 from rig.control.control_plane import CONFIG, ControlPlane, StreamReader, serving, shop
 from rig.waiting import DEADLINE_S, until
 
+from zlayer.base import system_calls
 from zlayer.errors import UnreachableError
 from zlayer.model.api import ReplicaView
 from zlayer.node.runtime import Command, ExecResult, LogLine, Size
@@ -358,7 +359,7 @@ class Script(Command):
 
     def __init__(self, folder: Path, output: bytes = b"") -> None:
         os.mkfifo(folder / "stdin")
-        printed = {stream: os.memfd_create(stream) for stream in ("stdout", "stderr")}
+        printed = {stream: system_calls.memfd_create(stream) for stream in ("stdout", "stderr")}
         for descriptor in printed.values():
             os.pwrite(descriptor, output, 0)
         super().__init__(os.open(folder / "stdin", os.O_RDWR | os.O_NONBLOCK), printed)

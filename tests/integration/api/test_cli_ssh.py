@@ -15,6 +15,8 @@ from rig.cli.sshd import NAME, Sshd
 from rig.control.control_plane import ROOT, ControlPlane, Ended, serving, shop
 from rig.waiting import DEADLINE_S
 
+from zlayer.base import system_calls
+
 pytestmark = pytest.mark.root
 END_LOGINS = "import sys; from zlayer.client.ssh_transport import end_logins; end_logins(sys.argv[1])"
 
@@ -44,7 +46,7 @@ async def zlayer(sshd: Sshd, api: ControlPlane, *argv: str, program: Sequence[st
 async def wait_for_end(pids: Sequence[int]) -> None:
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
-            process = os.pidfd_open(pid)
+            process = system_calls.pidfd_open(pid)
             ended, _, _ = await asyncio.to_thread(select.select, [process], [], [], DEADLINE_S)
             os.close(process)
             assert ended, "ssh goes on"

@@ -64,7 +64,7 @@ async def main(folder: Path) -> int:
             (folder / "ca.pem").write_text(remote.authority_pem)
             argv = ["run", f"https://127.0.0.1:{remote.port}/api-docs/openapi.json"]
             argv += ["--tls-verify", str(folder / "ca.pem")]
-            argv += ["--header", f"Authorization: Bearer {jwt.encode(claims, secret, 'HS256')}"]
+            argv += ["--header", f"Authorization: Bearer {jwt.encode(claims, jwt.Key.load(secret, 'HS256'))}"]
             argv += ["--checks", ",".join(CHECKS), "--phases", "coverage,fuzzing", "--max-examples", str(CASES)]
             argv += ["--exclude-path-regex", f"{TEXTS}|{ENDS_THE_PLANE}"]
             argv += ["--seed", "1", "--no-shrink", "--no-color", "--request-timeout", "20"]

@@ -84,7 +84,7 @@ class Issuer:
         """Return a token of the job."""
         now = int(time.time())
         claims = {"iss": self.url, "aud": audience, "iat": now, "exp": now + 300, **self.job, **changed}
-        return jwt.encode(claims, self._keys[-1], "RS256", {"kid": str(len(self._keys))})
+        return jwt.encode(claims, jwt.Key.load(self._keys[-1], "RS256"), "RS256", {"kid": str(len(self._keys))})
 
     def respond(self, target: str, authorization: str) -> tuple[int, object]:
         """Return the status and the document of a response."""

@@ -69,7 +69,7 @@ def test_a_missing_field_of_an_older_server_gets_its_default() -> None:
         (b"[{}]", list[WriteEntry], r"missing required field `at` - at `\$\[0\]`"),
         (b'{"deployment": 5}', DeploymentProgress, r"Expected `object`, got `int` - at `\$.deployment`"),
         (b"<html>", PullLine, "JSON is malformed"),
-        (b'{"name": "\xff"}', DeploymentSummary, "invalid|can't decode"),
+        (b'{"name": "\xff"}', DeploymentSummary, "Invalid UTF-8"),
         (b"", DeploymentSummary, "truncated"),
     ],
     ids=["less", "less-in-a-list", "another-type", "no-json", "no-text", "nothing"],

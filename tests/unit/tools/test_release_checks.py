@@ -55,11 +55,11 @@ def test_archives_are_built_after_the_suites_that_do_not_need_them(clone):
 def test_the_short_release_checks_the_c_code_only_if_it_has_changed_and_records_its_minutes(clone):
     git(clone, "tag", next(suite.passed_at for suite in SHORT if suite.passed_at))
     apps = ["test-appsdjango", "wordpress", "shop"]
-    expected = ["test", "test-more", "test-histories", *apps, "test-long", "release", "test-server"]
+    expected = ["test", "test-more", "test-oldest", "test-histories", *apps, "test-long", "release", "test-server"]
     assert release(clone, is_short=True)[:2] == (0, expected)
     assert "test-long MARK=release" in json.loads((clone / "build/release-minutes.json").read_text())
     (clone / "csrc/a.c").write_text("2")
-    assert release(clone, is_short=True)[1] == [*expected[:2], "test-sanitized", "fuzz", *expected[2:]]
+    assert release(clone, is_short=True)[1] == [*expected[:3], "test-sanitized", "fuzz", *expected[3:]]
     assert {"fuzz", "test-histories", "test-server"} <= set(release(clone)[1]), "a short run is no pass of a full one"
 
 

@@ -70,7 +70,7 @@ class LimitedProtocol(HttpProtocol):
         if self._is_open:
             self.transport.abort()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Count the bytes, parse them, and restart the timeout for what comes next."""
         self._received_bytes += len(data)
         if self._limits.connection_bytes is not None and self._received_bytes > self._limits.connection_bytes:

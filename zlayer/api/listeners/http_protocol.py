@@ -101,7 +101,7 @@ class HttpProtocol(HttpToolsProtocol):
             raw = channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
             self.peer = Peer(*_CREDENTIALS.unpack(raw))
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Answer the first request at once. Further requests in the same data run as tasks, to share the event loop
         fairly."""
         previous, self._previous = self._previous, None
@@ -117,9 +117,10 @@ class HttpProtocol(HttpToolsProtocol):
         super().data_received(data)
         self._routed_scope = None  # the cached scope is valid only for this chunk of data
         is_alone = was_complete and self._is_complete and self._started_requests == 1
-        can_repeat = is_alone and not self.transport.is_closing() and not self.parser.should_upgrade()
-        if self._answered_scope is not None and can_repeat and len(data) <= _MAX_REPEATED_BYTES:
-            self._previous = _RepeatedRequest(data, self._answered_scope)
+        if self._answered_scope is None or self.transport.is_closing():  # uvicorn may have dropped its parser
+            return
+        if is_alone and len(data) <= _MAX_REPEATED_BYTES and not self.parser.should_upgrade():
+            self._previous = _RepeatedRequest(bytes(data), self._answered_scope)
 
     def on_message_begin(self) -> None:
         """Add peer credentials to the scope, and the current time to the response headers.
@@ -131,6 +132,12 @@ class HttpProtocol(HttpToolsProtocol):
         self.server_state.default_headers = _date(int(time.time()))
         super().on_message_begin()
         self.scope[PEER] = self.peer  # type: ignore[literal-required]  # our own key
+
+    def on_headers_complete(self) -> None:
+        """Accept a request without a Host header, which uvicorn refuses. No route depends on it."""
+        if all(name != b"host" for name, _ in self.headers):
+            self.headers.append((b"host", b"localhost"))
+        super().on_headers_complete()
 
     def on_message_complete(self) -> None:
         """Record that the request's body is complete."""

@@ -23,6 +23,7 @@ from uvicorn.server import ServerState
 
 from zlayer.api.listeners.connection_limits import LimitedProtocol, TcpLimits
 from zlayer.api.listeners.http_protocol import HttpProtocol
+from zlayer.base import system_calls
 from zlayer.base.aio import Wakeup
 from zlayer.errors import HostError, TimedOutError, ZlayerError
 from zlayer.security.keys import Leaf
@@ -323,7 +324,7 @@ async def server_context(leaf: Leaf) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # clients rarely reconnect
     context.set_alpn_protocols(["http/1.1"])
-    descriptor = os.memfd_create("leaf", os.MFD_CLOEXEC)  # OpenSSL reads keys only from files
+    descriptor = system_calls.memfd_create("leaf")  # OpenSSL reads keys only from files
     try:
         os.write(descriptor, leaf.key_pem + leaf.chain_pem.encode())
         context.load_cert_chain(f"/proc/self/fd/{descriptor}")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.base.paths import Paths
 from zlayer.cli.node.unit import Unit
 from zlayer.errors import HostError
@@ -70,9 +71,9 @@ def kill_and_wait(paths: Paths, unit: Unit | None) -> str:
 
 
 def _kill(pid: int) -> None:
-    descriptor = os.pidfd_open(pid)
+    descriptor = system_calls.pidfd_open(pid)
     try:
-        signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        system_calls.pidfd_send_signal(descriptor, signal.SIGKILL)
         if not select.select([descriptor], [], [], EXIT_TIMEOUT_S)[0]:
             raise HostError(f"process {pid} does not exit", fix="see the kernel log: dmesg")
     finally:

@@ -18,8 +18,9 @@ from urllib.parse import quote
 import dns.resolver
 import msgspec
 import requests
-from lexicon._private.discovery import find_providers, load_provider_module
+from lexicon._private.discovery import find_missing_extras, find_providers, load_provider_module
 
+from zlayer.base import system_calls
 from zlayer.base.ca_bundles import split_certificates
 from zlayer.control.dns_zones import records_core
 from zlayer.control.dns_zones.provider_messages import (
@@ -42,11 +43,12 @@ _UNUSABLE = {
     "linode4",  # old names of other providers
     "zeit",
 }
-# Only these credentials are requested. The rest is for older kinds of accounts.
+# Only these credentials are requested. The rest is for other kinds of accounts.
 _NEEDED = {
     "cloudflare": {"auth_token"},
     "desec": {"auth_token"},
     "gandi": {"auth_token"},
+    "ovh": {"auth_entrypoint", "auth_application_key", "auth_application_secret", "auth_consumer_key"},
     "powerdns": {"auth_token", "pdns_server"},
     "route53": {"auth_access_key", "auth_access_secret"},
 }
@@ -63,9 +65,7 @@ class LastError(logging.Handler):
 
 def describe_provider(name: str) -> Reply:
     """Return the credentials that the provider needs; for an unknown name the names of all providers."""
-    providers = sorted(
-        name for name, is_available in find_providers().items() if is_available and name not in _UNUSABLE
-    )
+    providers = [name for name in find_providers() if name not in _UNUSABLE and not find_missing_extras(name)]
     if name not in providers:
         return Reply(providers=tuple(providers))
     parser = ArgumentParser(add_help=False)
@@ -258,7 +258,8 @@ def trust_machine_cas() -> None:
         with contextlib.suppress(OSError):
             certificates.update(pem.strip() for pem in split_certificates(file.read_text(errors="replace")))
     if certificates:
-        bundle = os.memfd_create("authorities")  # both libraries take only one path; open until the process exits
+        # Both libraries take only one path. The file stays open until the process exits.
+        bundle = system_calls.memfd_create("authorities")
         os.write(bundle, "\n".join(sorted(certificates)).encode(errors="replace"))
         os.environ["REQUESTS_CA_BUNDLE"] = os.environ["AWS_CA_BUNDLE"] = f"/proc/self/fd/{bundle}"
 

@@ -12,6 +12,7 @@ import shutil
 import signal
 from pathlib import Path
 
+from zlayer.base import system_calls
 from zlayer.base.files import make_folder, write_atomically
 from zlayer.base.pids import open_pid
 from zlayer.base.process import run
@@ -126,7 +127,7 @@ class MemberProcess:
         try:
             for number in (signal.SIGTERM, signal.SIGKILL):
                 with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(running, number)
+                    system_calls.pidfd_send_signal(running, number)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(END_S):
                         await _wait_readable(running)

@@ -164,8 +164,8 @@ def _find_mistake(route: Route) -> _Mistake | None:
     if not errors:
         return None
     place = errors[0].path.partition("endpoints[0]")[2]
-    parts = [quoted or plain for quoted, plain in _PART.findall(place)]
-    return _Mistake(errors[0].text, (*parts, "", "")[:2])
+    first, second, *_ = [*(quoted or plain for quoted, plain in _PART.findall(place)), "", ""]
+    return _Mistake(errors[0].text, (first, second))
 
 
 def _request_fields(route: Route) -> dict[str, Any]:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.base.files import write_atomically
 from zlayer.config import NodeLimits
 from zlayer.model.fencing_core import find_deadlines
@@ -132,4 +133,4 @@ def _start_watcher(path: Path) -> int:
     """Start fence_watch.py as a process that outlives this one. Return its pid."""
     to_devnull = [(os.POSIX_SPAWN_OPEN, fd, os.devnull, os.O_RDWR, 0) for fd in (0, 1, 2)]
     argv = [sys.executable, "-I", "-S", fence_watch.__file__, str(path)]
-    return os.posix_spawn(sys.executable, argv, {}, file_actions=to_devnull, setsid=True)
+    return system_calls.spawn_in_new_session(argv, {}, to_devnull)

@@ -5,6 +5,7 @@ nothing of zlayer, and exits when the file lists no processes.
 """
 
 import contextlib
+import ctypes
 import fcntl
 import json
 import os
@@ -14,6 +15,7 @@ import time
 from pathlib import Path
 
 CHECK_S = 1.0
+SYS_PIDFD_SEND_SIGNAL, SYS_PIDFD_OPEN = 424, 434  # as in base/system_calls.py
 
 
 def watch(path: Path) -> None:
@@ -41,13 +43,20 @@ def kill(pid: int, start_ticks: int) -> None:
     """Kill the container whose first process is `pid`: the kernel then kills the others (pid_namespaces(7)). Does
     nothing when the pid was reused by another process."""
     with contextlib.suppress(OSError):  # also EINVAL: the number is a thread's by now
-        process = os.pidfd_open(pid)
+        process = _call(SYS_PIDFD_OPEN, pid, 0)
         try:
             stat = Path(f"/proc/{pid}/stat").read_bytes()
             if int(stat[stat.rindex(b")") + 2 :].split()[19]) == start_ticks:
-                signal.pidfd_send_signal(process, signal.SIGKILL)
+                _call(SYS_PIDFD_SEND_SIGNAL, process, signal.SIGKILL, 0, 0)
         finally:
             os.close(process)
+
+
+def _call(*arguments: int) -> int:
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), "system call failed")
+    return result
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.config import MIB
 from zlayer.errors import (
     DataPlaneBusyError,
@@ -27,7 +28,7 @@ from zlayer.errors import (
 )
 from zlayer.node.dataplane import layout
 
-SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+SEALS = system_calls.F_SEAL_SEAL | system_calls.F_SEAL_SHRINK | system_calls.F_SEAL_GROW | system_calls.F_SEAL_WRITE
 _ids = itertools.count(1)
 _CODES = {
     value: name for name, value in vars(layout).items() if name.startswith("CONTROL_E") and isinstance(value, int)
@@ -119,12 +120,12 @@ def check_snapshot(folder: Path, block: bytes, *, timeout_s: float) -> None:
 
 
 def _send_block(folder: Path, kind: int, block: bytes, timeout_s: float) -> Reply:
-    descriptor = os.memfd_create("zlayer-snapshot", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    descriptor = system_calls.memfd_create("zlayer-snapshot", allows_sealing=True)
     try:
         view = memoryview(block)
         while view:
             view = view[os.write(descriptor, view) :]
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, SEALS)
+        fcntl.fcntl(descriptor, system_calls.F_ADD_SEALS, SEALS)
         reply, extra = _call(folder, kind, 0, descriptor, timeout_s)
     finally:
         os.close(descriptor)

@@ -8,6 +8,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+from zlayer.base import system_calls
 from zlayer.base.files import make_folder
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.base.pids import open_pid
@@ -154,7 +155,7 @@ def kill(pid: int, start_ticks: int) -> None:
     pidfd = open_pidfd(pid, start_ticks)
     if pidfd is not None:
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            system_calls.pidfd_send_signal(pidfd, signal.SIGKILL)
         os.close(pidfd)
 
 

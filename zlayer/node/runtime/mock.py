@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.base.clock import Clock
 from zlayer.errors import ConflictError, ContainerStartError, NotFoundError, RuntimeFailedError
 from zlayer.node.runtime.command import Command, CommandSpec, Size
@@ -65,7 +66,7 @@ class _Ended(Command):
 
 def _descriptor_with(data: bytes) -> int:
     """Return a descriptor from which `data` can be read."""
-    descriptor = os.memfd_create("output")
+    descriptor = system_calls.memfd_create("output")
     os.pwrite(descriptor, data, 0)
     return descriptor
 

@@ -201,7 +201,7 @@ def has_same_origin(url: str, issuer: str) -> bool:
 
 def verify_signature(token: str, keys: Sequence[IssuerKey], max_chars: int = MAX_TOKEN_CHARS) -> Mapping[str, Any]:
     """Return the claims of a token that one of the issuer's keys signed. Raises UnauthorizedError."""
-    from jwt.exceptions import PyJWTError
+    from jwt import Key, PyJWTError
 
     key_id = read_id_token(token, max_chars).key_id
     key = next((key for key in keys if key.kid == key_id), None)
@@ -209,7 +209,8 @@ def verify_signature(token: str, keys: Sequence[IssuerKey], max_chars: int = MAX
         raise _refused("its issuer does not have the key that signed it")
     public_key, algorithm = _public_key(key)
     try:
-        return _decode_claims(signatures(*_ALGORITHMS).decode_complete(token, public_key, [algorithm])["payload"])
+        verified = signatures(*_ALGORITHMS).decode_complete(token, Key.load(public_key, algorithm), [algorithm])
+        return _decode_claims(verified["payload"])
     except PyJWTError as exc:
         raise _refused(f"its signature is not valid: {algorithm} is expected") from exc
 

@@ -80,8 +80,12 @@ def signatures(*algorithms: str) -> "PyJWS":
 
 def sign_token(claims: Claims, key_id: str, algorithm: Algorithm, key: Any) -> str:
     """Return the signed token. `key` is the HS256 secret or the EdDSA private key."""
+    from jwt import Key
+
     headers = {"kid": key_id} if key_id != SHARED_KEY else None
-    return signatures("HS256", "EdDSA").encode(msgspec.json.encode(claims), key, algorithm, headers)
+    return signatures("HS256", "EdDSA").encode(
+        msgspec.json.encode(claims), Key.load(key, algorithm), algorithm, headers
+    )
 
 
 def verify_token(token: str, key_of: Callable[[str], TokenKey | None], now: float) -> Claims:
@@ -89,7 +93,7 @@ def verify_token(token: str, key_of: Callable[[str], TokenKey | None], now: floa
 
     `key_of` returns the key with an id, or None.
     """
-    from jwt import InvalidAlgorithmError, InvalidSignatureError, PyJWTError
+    from jwt import InvalidAlgorithmError, InvalidSignatureError, Key, PyJWTError
 
     jws = signatures("HS256", "EdDSA")
     if len(token) > MAX_TOKEN_CHARS:
@@ -102,7 +106,7 @@ def verify_token(token: str, key_of: Callable[[str], TokenKey | None], now: floa
     if key is None:
         raise _refused_token("this cluster does not have the key that signed it (any more)")
     try:
-        payload = jws.decode_complete(token, key.key, [key.algorithm])["payload"]
+        payload = jws.decode_complete(token, Key.load(key.key, key.algorithm), [key.algorithm])["payload"]
     except InvalidAlgorithmError as exc:
         raise _refused_token(f"its key signs by {key.algorithm}, but it names another algorithm") from exc
     except InvalidSignatureError as exc:

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from zlayer.base import system_calls
 from zlayer.base.changed_blocks import DigestCache
 from zlayer.cli.docker.folder_passes import FolderPasses
 from zlayer.errors import InvalidError
@@ -122,8 +123,7 @@ async def test_the_last_pass_makes_the_copy_equal(tmp_path: Path, seed: int | ra
 
 
 async def test_a_machine_without_pidfd_sends_its_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, "pidfd_open")
-    monkeypatch.delattr(os, "memfd_create")
+    monkeypatch.setattr(system_calls, "_libc", object())
     for name in ("source", "target"):
         (tmp_path / name).mkdir()
     (tmp_path / "source" / "a").write_text("1")

@@ -34,6 +34,7 @@ from rig.node.dataplane.proxy import (
 )
 
 from zlayer import __version__
+from zlayer.base import system_calls
 from zlayer.errors import DataPlaneError
 from zlayer.node.dataplane import control, layout
 from zlayer.node.dataplane.supervisor import binary_path
@@ -304,9 +305,9 @@ def request(kind: int, *, magic: int = layout.CONTROL_MAGIC, version: int = layo
 
 
 def sealed_memfd(data: bytes, seals: int = control.SEALS) -> int:
-    descriptor = os.memfd_create("test", os.MFD_ALLOW_SEALING)
+    descriptor = system_calls.memfd_create("test", allows_sealing=True)
     os.write(descriptor, data)
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+    fcntl.fcntl(descriptor, system_calls.F_ADD_SEALS, seals)
     return descriptor
 
 

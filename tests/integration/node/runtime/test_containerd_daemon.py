@@ -12,6 +12,7 @@ from rig.node.containerd import Containerd
 from rig.node.runtimes import clean_runtime, new_machine, run_to_end
 from rig.waiting import DEADLINE_S
 
+from zlayer.base import system_calls
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeUnavailableError
 from zlayer.node.runtime import Phase, create_runtime
@@ -152,7 +153,7 @@ async def test_a_killed_shim_is_reported_as_an_exit(machine, runtime):
 
 async def test_a_new_process_records_exits_that_happened_while_nothing_ran(machine, runtime, daemon):
     spec = machine.sh("trap 'exit 9' TERM; echo up; while :; do sleep 0.05; done")
-    descriptor = os.pidfd_open(await start_and_wait(runtime, spec))
+    descriptor = system_calls.pidfd_open(await start_and_wait(runtime, spec))
     daemon.stop()
     await runtime.signal(spec.id, "TERM")
     await pidfd.wait_for_end(descriptor)

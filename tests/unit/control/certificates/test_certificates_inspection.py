@@ -176,6 +176,7 @@ def test_a_cross_signed_ca_does_not_break_the_chain() -> None:
     assert check(leaf + crossed + own, _pem(leaf_key))[0] == leaf + crossed
 
 
+@pytest.mark.filterwarnings("ignore:DSA is deprecated")
 def test_weak_keys_are_refused() -> None:
     assert "RSA key of 1024 bits" in refused(*made(rsa.generate_private_key(65537, 1024)))  # noqa: S505
     assert "secp256k1" in refused(*made(ec.generate_private_key(ec.SECP256K1())))

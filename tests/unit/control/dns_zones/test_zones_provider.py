@@ -27,6 +27,11 @@ def test_errors_do_not_contain_credentials(monkeypatch: pytest.MonkeyPatch) -> N
     assert reply.failures == {HOST: "cloudflare: https://api.test/?token=… refused …"}
 
 
+def test_ovh_needs_no_oauth_client_beside_an_application_key() -> None:
+    needed = {field.name for field in describe_provider("ovh").fields if field.is_needed}
+    assert needed == {"auth_entrypoint", "auth_application_key", "auth_application_secret", "auth_consumer_key"}
+
+
 def test_the_usual_credentials_of_a_provider_are_requested() -> None:
     fields = {field.name: field.is_needed for field in describe_provider("cloudflare").fields}
     assert fields == {"auth_username": False, "auth_token": True, "zone_id": False}

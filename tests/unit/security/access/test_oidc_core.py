@@ -69,9 +69,8 @@ def token(
 ) -> str:
     """Return a job's token. A claim that is changed to None is left out."""
     claims = {"iss": rule.issuer, "aud": AUDIENCE, **TIMES, **CLAIMS[rule.issuer], **changed}
-    return jwt.encode(
-        {name: value for name, value in claims.items() if value is not None}, key, algorithm, {"kid": kid}
-    )
+    stated = {name: value for name, value in claims.items() if value is not None}
+    return jwt.encode(stated, key and jwt.Key.load(key, algorithm), algorithm, {"kid": kid})
 
 
 def refusal(text: str, *rules: TrustRecord, deployment: str = "") -> str:

@@ -38,7 +38,7 @@ def test_a_signed_token_is_valid(key_id: str, algorithm: Algorithm, key: object)
 def test_tokens_signed_with_the_shared_secret_need_no_audience() -> None:
     """A token with the claims that older tools send: sub, exp, iat, iss and roles."""
     claims = {"sub": "dev", "exp": int(NOW) + 60, "iat": int(NOW), "iss": "zlayer", "roles": ["admin"]}
-    assert verify_token(jwt.encode(claims, SECRET, "HS256"), KEYS.get, NOW).roles == ("admin",)
+    assert verify_token(jwt.encode(claims, jwt.Key.load(SECRET, "HS256")), KEYS.get, NOW).roles == ("admin",)
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_a_token_of_an_unknown_key_is_refused() -> None:
 
 def test_a_token_without_expiry_is_refused() -> None:
     with pytest.raises(UnauthorizedError, match="claims cannot be read"):
-        verify_token(jwt.encode({"sub": "dev", "iss": "zlayer"}, SECRET, "HS256"), KEYS.get, NOW)
+        verify_token(jwt.encode({"sub": "dev", "iss": "zlayer"}, jwt.Key.load(SECRET, "HS256")), KEYS.get, NOW)
 
 
 @pytest.mark.parametrize(

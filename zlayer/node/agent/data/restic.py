@@ -25,6 +25,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.base.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.base.process import Child, run
 from zlayer.errors import BackupTargetError, ConflictError, DataBackupError, MissingToolError, ProcessFailedError
@@ -326,8 +327,8 @@ class ResticProcess:
                 why="it makes the backups of databases and volumes",
                 fix="type there: zlayer setup, or apt-get install restic",
             )
-        self._text = os.memfd_create("restic", os.MFD_CLOEXEC)
-        self._result = os.memfd_create("restic-result", os.MFD_CLOEXEC)  # apart from warnings, also of ssh and rclone
+        self._text = system_calls.memfd_create("restic")
+        self._result = system_calls.memfd_create("restic-result")  # apart from warnings, also of ssh and rclone
         self._start()
         self._watchdog = asyncio.create_task(self._watch(), name="restic watchdog")
         return self

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer import __version__
+from zlayer.base import system_calls
 from zlayer.base.files import write_atomically
 from zlayer.base.process import network_environment
 from zlayer.model.deployment import Timeouts
@@ -124,7 +125,7 @@ def _start_gate(path: Path, port: int) -> tuple[int, int]:
             (os.POSIX_SPAWN_DUP2, listener.fileno(), _SOCKET_FD),
         )
         argv = [sys.executable, "-I", "-m", "zlayer.security.gate.gate", str(path)]
-        pid = os.posix_spawn(sys.executable, argv, network_environment(), file_actions=files, setsid=True)
+        pid = system_calls.spawn_in_new_session(argv, network_environment(), files)
         return listener.getsockname()[1], pid
 
 

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.errors import RuntimeFailedError
 
 ANNOTATION = "run.oci.seccomp_bpf_data"
@@ -90,7 +91,7 @@ def program_of(profile: Mapping[str, object]) -> str | None:
     context = ctypes.c_void_p(lib.seccomp_init(_action(parsed.defaultAction, parsed.defaultErrnoRet)))
     if context.value is None:
         raise _failed("seccomp_init", 0)
-    descriptor = os.memfd_create("seccomp", os.MFD_CLOEXEC)
+    descriptor = system_calls.memfd_create("seccomp")
     try:
         for name in parsed.architectures:
             architecture = lib.seccomp_arch_resolve_name(name.removeprefix("SCMP_ARCH_").lower().encode())

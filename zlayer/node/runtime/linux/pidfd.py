@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import system_calls
 from zlayer.base.files import read_small_file
 from zlayer.base.pids import open_pid
 
@@ -81,7 +82,7 @@ def open_process(ref: ProcessRef) -> int | None:
 def send(descriptor: int, number: int) -> bool:
     """Send a signal by pidfd. Return False if the process has exited."""
     try:
-        signal.pidfd_send_signal(descriptor, number)
+        system_calls.pidfd_send_signal(descriptor, number)
     except ProcessLookupError:
         return False
     return True

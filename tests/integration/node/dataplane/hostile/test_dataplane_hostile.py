@@ -41,6 +41,7 @@ from rig.node.dataplane.proxy import (
 )
 from rig.waiting import PROXY_DEADLINE_S
 
+from zlayer.base import system_calls
 from zlayer.errors import DataPlaneError
 from zlayer.model.deployment import Timeouts
 from zlayer.model.edge.routing import Listener
@@ -421,9 +422,9 @@ def send_packet(plane: Plane, packet: bytes, descriptors: list[int]) -> int | No
 
 
 def sealed(data: bytes, seals: int = control.SEALS) -> int:
-    descriptor = os.memfd_create("hostile", os.MFD_ALLOW_SEALING)
+    descriptor = system_calls.memfd_create("hostile", allows_sealing=True)
     os.write(descriptor, data)
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
+    fcntl.fcntl(descriptor, system_calls.F_ADD_SEALS, seals)
     return descriptor
 
 
@@ -464,11 +465,11 @@ async def test_damaged_snapshots_and_random_packets_do_not_stop_supervisor_or_wo
             os.close(descriptor)
         for _ in range(200):
             noise = chance.randbytes(chance.choice([1, 8, 24, len(packet), 500, 60_000]))
-            sink = os.memfd_create("noise")
+            sink = system_calls.memfd_create("noise")
             send_packet(plane, noise, [sink] * chance.randrange(0, 9))
             send_packet(plane, packet, [sink])  # not sealed
             os.close(sink)
-        os.ftruncate(sink := os.memfd_create("sparse", os.MFD_ALLOW_SEALING), 1 << 40)
+        os.ftruncate(sink := system_calls.memfd_create("sparse", allows_sealing=True), 1 << 40)
         assert send_packet(plane, packet, [sink]) == layout.CONTROL_ESEAL
         os.close(sink)
         plane.serve(route(backend(up.port)))
