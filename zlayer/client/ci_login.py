@@ -94,6 +94,7 @@ def request_id_token(audience: str, env: Mapping[str, str]) -> str:
         )
     if not url.startswith("https://"):
         raise ConfigError("the address for ID tokens is not HTTPS", where="ACTIONS_ID_TOKEN_REQUEST_URL")
+    from urllib.error import HTTPError
     from urllib.request import Request
 
     request = Request(  # noqa: S310  # the scheme was checked
@@ -104,15 +105,19 @@ def request_id_token(audience: str, env: Mapping[str, str]) -> str:
         with _direct_opener().open(request, timeout=_REQUEST_TIMEOUT_S) as response:
             return msgspec.json.decode(response.read(_MAX_RESPONSE_BYTES), type=_IdTokenResponse).value
     except (OSError, HTTPException, ValueError) as exc:
+        if isinstance(exc, HTTPError):
+            exc.close()
         raise UnreachableError("GitHub issued no ID token", why=str(exc), fix="start the job again") from exc
 
 
 def _direct_opener() -> "OpenerDirector":
     """Return an opener that follows no redirect, which would get the request's secret."""
-    from urllib.request import HTTPRedirectHandler, build_opener
+    from urllib.request import HTTPRedirectHandler, HTTPSHandler, build_opener
+
+    from zlayer.base.ca_bundles import create_tls_context
 
     class _NoRedirects(HTTPRedirectHandler):
         def redirect_request(self, *_: object) -> None:
             return None
 
-    return build_opener(_NoRedirects)
+    return build_opener(_NoRedirects, HTTPSHandler(context=create_tls_context()))

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base.ca_bundles import create_tls_context
 from zlayer.errors import ConfigError, MissingToolError, UnreachableError
 
 DOWNLOAD_TIMEOUT_S = 30.0
@@ -105,8 +106,9 @@ def _download(archive: Archive, path: Path) -> None:
     """Download the archive, and check it before it gets its name."""
     path.parent.mkdir(parents=True, exist_ok=True)
     part = path.with_name(f"{path.name}.{os.getpid()}")
+    opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=create_tls_context()))
     try:
-        with urllib.request.urlopen(archive.url, timeout=DOWNLOAD_TIMEOUT_S) as response, part.open("wb") as file:  # noqa: S310  # the URL is that of release.json
+        with opener.open(archive.url, timeout=DOWNLOAD_TIMEOUT_S) as response, part.open("wb") as file:
             shutil.copyfileobj(response, file)
         if not _has_hash(part, archive.sha256):
             raise UnreachableError(
@@ -114,6 +116,8 @@ def _download(archive: Archive, path: Path) -> None:
             )
         part.replace(path)
     except (urllib.error.URLError, OSError) as exc:
+        if isinstance(exc, urllib.error.HTTPError):
+            exc.close()
         raise UnreachableError(
             f"{archive.name} can be downloaded neither there nor here",
             where=archive.url,
