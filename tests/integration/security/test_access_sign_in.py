@@ -20,6 +20,7 @@ from rig.security.issuer import ADA, CLIENT, Issuer
 from rig.security.signing_in import UPGRADED, VERIFIER, Person, cluster_for, text
 from rig.waiting import DEADLINE_S
 
+from zlayer.base.ca_bundles import create_tls_context
 from zlayer.model.editions import EditionRecord
 from zlayer.security.access.provider_client import challenge_of
 from zlayer.store import CLUSTER
@@ -334,7 +335,7 @@ async def test_browsers_get_the_certificate_of_the_host_where_people_sign_in(per
 
     async def connect(authority_pem: str) -> None:
         """Repeat until the listener, which follows changes in the background, has the certificate."""
-        context = ssl.create_default_context(cadata=authority_pem)
+        context = create_tls_context(ca_pem=authority_pem)
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 try:

@@ -46,7 +46,8 @@ def check_without(patterns: list[str]) -> subprocess.CompletedProcess[str]:
 
 
 def test_the_tests_use_the_versions_of_the_release() -> None:
-    assert {name: version(name) for name in PINS} == PINS
+    needed = {name: pin for name, pin in PINS.items() if name != "backports-zstd" or sys.version_info < (3, 14)}
+    assert {name: version(name) for name in needed} == needed
 
 
 @pytest.mark.parametrize("pattern", UNUSED)

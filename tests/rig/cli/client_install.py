@@ -28,7 +28,7 @@ for module, names in {
 
 
 LIBRARIES = (
-    "backports",
+    *(["backports"] if sys.version_info < (3, 14) else []),
     "click",
     "cronsim",
     "markdown_it",

@@ -302,7 +302,6 @@ async def fake_registry(
         yield registry
     finally:
         server.close()
-        await server.wait_closed()
         for task in list(connections):
             task.cancel()
         await asyncio.gather(*connections, return_exceptions=True)

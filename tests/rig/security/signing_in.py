@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import re
-import ssl
 import urllib.request
 from collections.abc import AsyncIterator
 from html import unescape
@@ -18,6 +17,7 @@ import pytest
 from rig.api.remote import Remote, reached
 from rig.control.control_plane import Answer, Ended, serving
 from rig.security.issuer import CLIENT
+from zlayer.base.ca_bundles import create_tls_context
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.security.access.provider_client import challenge_of
 from zlayer.store import CLUSTER
@@ -108,7 +108,7 @@ class Person:
             def redirect_request(self, *_: object) -> None:
                 return None
 
-        context = ssl.create_default_context(cafile=str(self.issuer.ca))
+        context = create_tls_context(str(self.issuer.ca))
         handlers = (Stay, urllib.request.HTTPSHandler(context=context), urllib.request.HTTPCookieProcessor())
         opener = urllib.request.build_opener(*handlers)
         while url.startswith(f"{self.issuer.url}/"):

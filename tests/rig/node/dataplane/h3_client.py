@@ -23,6 +23,7 @@ sys.path.append(str(PACKAGES))
 
 from aioquic.h3 import events as h3_events  # noqa: E402
 from aioquic.h3.connection import H3Connection  # noqa: E402
+from aioquic.h3.exceptions import InvalidConnectionStateError  # noqa: E402, F401  # for the tests
 from aioquic.quic import events  # noqa: E402
 from aioquic.quic.configuration import QuicConfiguration  # noqa: E402
 from aioquic.quic.connection import QuicConnection  # noqa: E402

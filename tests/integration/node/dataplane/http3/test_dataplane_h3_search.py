@@ -48,14 +48,19 @@ async def visit(port: int, chance: random.Random, *, with_junk: bool) -> None:
         expected: dict[int, str] = {}
         for number in range(12):
             target = f"/{number}/{chance.choice(SIZES)}"
-            stream = client.start(target, method="POST", ends=False)
+            try:
+                stream = client.start(target, method="POST", ends=False)
+            except h3.InvalidConnectionStateError:
+                assert with_junk, "the proxy has closed the connection without a reason"
+                break
             is_disturbed = chance.random() < 0.5
             client.h3.send_data(stream, bytes(chance.choice(SIZES[:5])), end_stream=not is_disturbed)
             if chance.random() < 0.5:
                 with contextlib.suppress(TimeoutError):
                     await client.until(lambda: False, 0.002)
             if is_disturbed:
-                with contextlib.suppress(AssertionError, ValueError):  # aioquic: the proxy has ended the stream
+                # aioquic raises these if the proxy has ended the stream or the connection.
+                with contextlib.suppress(AssertionError, ValueError, h3.InvalidConnectionStateError):
                     disturb(client, stream, chance, with_junk=with_junk)
             else:
                 expected[stream] = target

@@ -4,7 +4,6 @@ import asyncio
 import os
 import secrets
 import signal
-import ssl
 import urllib.request
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -17,6 +16,7 @@ from rig.node.dataplane.proxy import HttpBackend, Message, Plane, ask, backend, 
 from rig.security.issuer import ADA, CLIENT, Issuer
 
 from zlayer.api.auth.audit import WriteLog
+from zlayer.base.ca_bundles import create_tls_context
 from zlayer.model.edge.http_rules import HttpRules, OidcAuth
 from zlayer.model.security.certificates import NodeCertificates, SignInProvider, TicketKey, TicketKeys
 from zlayer.model.security.sign_in import ProviderRecord
@@ -106,7 +106,7 @@ class Browser:
             def redirect_request(self, *_: object) -> None:
                 return None
 
-        context = ssl.create_default_context(cafile=str(self._site.issuer.ca))
+        context = create_tls_context(str(self._site.issuer.ca))
         opener = urllib.request.build_opener(Stay, urllib.request.HTTPSHandler(context=context))
         with pytest.raises(HTTPError) as caught:
             opener.open(url, timeout=20)
