@@ -54,14 +54,17 @@ if [ ! -x .venv/bin/python ] || [ "$(cat .venv/lock.sha256 2>/dev/null)" != "$lo
 fi
 
 # Packages of a single section are installed separately. Litestar, for example, changes its behaviour if FastAPI's packages are installed.
+[[ " $* " != *" long "* ]] || set -- "$@" rotel
 for section in "$@"; do
-  lock=packaging/$section.lock packages=build/$section-packages
+  lock=packaging/$section.lock packages=build/$section-packages options=()
+  # The tests run only Rotel's program, which links the distribution's libpython.
+  [ "$section" != rotel ] || options=(--python-version "$(/usr/bin/python3 -V | cut -d' ' -f2)")
   [ -f "$lock" ] || continue
   section_sum="$(sha256sum "$lock" | cut -d' ' -f1) $python"
   [ "$(cat "$packages/lock.sha256" 2>/dev/null)" != "$section_sum" ] || continue
   say "installing $lock"
   rm -rf "$packages"
-  .venv/bin/pip install --disable-pip-version-check --no-deps --require-hashes --target "$packages" -r "$lock" >>"$log" 2>&1 ||
+  .venv/bin/pip install --disable-pip-version-check --no-deps --require-hashes "${options[@]}" --target "$packages" -r "$lock" >>"$log" 2>&1 ||
     { tail -n 20 "$log" >&2; echo "pip failed; the whole output is in $log" >&2; exit 1; }
   printf '%s' "$section_sum" >"$packages/lock.sha256"
 done

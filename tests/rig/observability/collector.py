@@ -12,7 +12,7 @@ from opentelemetry.proto.logs.v1.logs_pb2 import LogRecord
 from rig.instance import Instance
 from rig.observability.otlp_receiver import OtlpReceiver
 
-ROTEL = Path(__file__).parents[3] / "build" / "long-packages" / "rotel" / "rotel-agent"  # from packaging/long.lock
+ROTEL = Path(__file__).parents[3] / "build" / "rotel-packages" / "rotel" / "rotel-agent"  # packaging/rotel.lock
 
 
 class Collector:
