@@ -15,6 +15,7 @@ from machines.machine import ServerError
 
 ROOT = Path(__file__).parents[2]
 OLDEST = "09f4b4b"  # the oldest release from which upgrades must work, with its data, units and running containers
+DEBIAN_PYTHON = "/usr/bin/python3.11"
 SOURCES = ("zlayer", "csrc", "packaging", "setup.py", "pyproject.toml", "README.md", "LICENSE")
 
 
@@ -44,7 +45,7 @@ def is_from_source() -> bool:
 def oldest_release(cache: Path) -> Path:
     """Return the folder with the wheels of the oldest release for Debian 12's Python, built if they are not cached."""
     oldest = _git("rev-parse", f"{OLDEST}^{{tree}}")
-    return cached_folder(cache, "oldest-wheels", oldest, partial(_build_wheels, oldest))
+    return cached_folder(cache, "oldest-wheels", (oldest, DEBIAN_PYTHON), partial(_build_wheels, oldest))
 
 
 def _copy_files(files: list[Path], folder: Path) -> None:
@@ -75,7 +76,7 @@ def _build_wheels(tree: str, folder: Path) -> None:
     with tempfile.TemporaryDirectory() as source:
         with subprocess.Popen(["git", "archive", tree], cwd=ROOT, stdout=subprocess.PIPE) as archive:
             subprocess.run(["tar", "-xC", source], stdin=archive.stdout, check=True)
-        _run([sys.executable, "-m", "pip", "wheel", "-q", "-w", folder, "--no-build-isolation", source])
+        _run([sys.executable, "-m", "pip", "--python", DEBIAN_PYTHON, "wheel", "-q", "-w", folder, source])
 
 
 def _run(argv: list[str | Path], **environment: str) -> None:
