@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[3]
 TOOL = ROOT / "tools" / "release_checks.py"
 SUITES, SHORT = map(runpy.run_path(str(TOOL)).get, ("ALL_SUITES", "SUITES"))
 TARGETS = [suite.target for suite in SUITES]
-ONLY_FOR_C = {"fuzz", "soak", "test-sanitized"}
+ONLY_FOR_C = {"fuzz", "soak", "test-newest", "test-sanitized"}
 FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.txt", "tests/FAULTS.md")
 # Each target logs its name, and runs the script build/NAME.sh if there is one.
 MAKEFILE = f"""\
