@@ -31,6 +31,14 @@ def shared_tls_context() -> ssl.SSLContext:
     return create_tls_context()
 
 
+def relax_urllib3_checks() -> None:
+    """Let urllib3, and so requests, accept the certificates that `create_tls_context` accepts. For child processes
+    whose libraries create their own TLS contexts."""
+    from urllib3.util import ssl_
+
+    setattr(ssl_, "VERIFY_X509_STRICT", 0)  # noqa: B010  # urllib3 has no setting for it, and does not export the name
+
+
 def import_aiohttp() -> None:
     """Import aiohttp without loading the machine's CAs: it would load them at import, for clients that name none."""
     before = os.environ.get("SSL_CERT_FILE")  # in place of OpenSSL's own file (X509_get_default_cert_file_env(3))

@@ -21,7 +21,7 @@ import requests
 from lexicon._private.discovery import find_missing_extras, find_providers, load_provider_module
 
 from zlayer.base import system_calls
-from zlayer.base.ca_bundles import split_certificates
+from zlayer.base.ca_bundles import relax_urllib3_checks, split_certificates
 from zlayer.control.dns_zones import records_core
 from zlayer.control.dns_zones.provider_messages import (
     ChangeRecords,
@@ -60,7 +60,8 @@ class LastError(logging.Handler):
     message = ""
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.message = record.getMessage()
+        cause = record.exc_info[1] if record.exc_info else None
+        self.message = f"{record.getMessage()}: {cause}" if cause else record.getMessage()
 
 
 def describe_provider(name: str) -> Reply:
@@ -267,6 +268,7 @@ def trust_machine_cas() -> None:
 def main() -> None:
     """Read one request from stdin, and write the reply to stdout."""
     trust_machine_cas()
+    relax_urllib3_checks()
     request = msgspec.json.decode(sys.stdin.buffer.read(), type=Request)
     with contextlib.redirect_stdout(sys.stderr):  # some modules print
         reply = handle_request(request)

@@ -11,6 +11,7 @@ import sys
 import msgspec
 from apprise import Apprise, AppriseAsset, NotifyBase, NotifyFormat, NotifyType, OverflowMode
 
+from zlayer.base.ca_bundles import relax_urllib3_checks
 from zlayer.observability.notifications.child_request import ChildRequest
 
 # Without these, receivers show messages from "Apprise", with a picture from its website
@@ -20,6 +21,7 @@ ASSET = AppriseAsset(app_id="zlayer", app_desc="zlayer", image_url_mask="", imag
 def main() -> int:
     """Carry out the request on standard input, and return the exit code."""
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(message)s")
+    relax_urllib3_checks()
     request = msgspec.json.decode(sys.stdin.buffer.read(), type=ChildRequest)
     service = Apprise.instantiate(request.address, asset=ASSET)  # None: unknown, or a part is missing
     if not isinstance(service, NotifyBase):
