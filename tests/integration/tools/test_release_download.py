@@ -6,8 +6,10 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 from rig.cli.release import PROCESSOR, write_release
+from rig.security.issuer import Issuer
 
 from zlayer.cli.remote import release
 from zlayer.cli.remote.release import ReleaseSource
@@ -58,3 +60,16 @@ def test_a_release_without_a_place_of_publication_needs_a_folder(
         ReleaseSource(None)
     source = ReleaseSource(tmp_path / "dist")
     assert source.local_file(source.release.archives[PROCESSOR]) == archive
+
+
+def test_a_download_accepts_a_certificate_without_a_key_identifier(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mirror = Issuer(tmp_path)  # has no archive
+    monkeypatch.setenv("SSL_CERT_FILE", str(mirror.ca))
+    archive = write_release(tmp_path / "dist", "1.0.0")
+    source = ReleaseSource(tmp_path / "dist")
+    with mirror.serving(), pytest.raises(UnreachableError):
+        wanted = msgspec.structs.replace(source.release.archives[PROCESSOR], url=f"{mirror.url}/{archive.name}")
+        release._download(wanted, tmp_path / "downloaded")
+    assert mirror.requests == [f"/{archive.name}"]
