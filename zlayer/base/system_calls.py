@@ -37,7 +37,8 @@ def spawn_in_new_session(argv: Sequence[str], env: Mapping[str, str], file_actio
     try:
         return os.posix_spawn(argv[0], list(argv), env, file_actions=file_actions, setsid=True)
     except NotImplementedError:
-        # The child leads no process group, so setsid(1) does not fork, and the program has this pid.
+        # This Python lacks POSIX_SPAWN_SETSID. setsid(1) forks only in the leader of a process group, which a new child
+        # is not, so the program keeps the returned pid.
         return os.posix_spawn(_SETSID, [_SETSID, *argv], env, file_actions=file_actions)
 
 
