@@ -37,6 +37,7 @@ QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fe
 APP, SINGLETON = "100001", "100002"  # arguments of `sleep`, by which their processes are found
 RPS = 15  # of the growing pool on each machine, and of the visitors of `web`
 CONTROL = "volumes/shop/data/db/global"  # the folder of pg_control
+BEAT_S = 0.5  # how often the processes of the singleton and of `web` are listed
 PATIENCE_S = 5.0  # of a visitor
 # Each request of `web` waits until a connection to the database has committed
 WEB = r"""mkdir -p /tmp/www/cgi-bin; cd /tmp/www
@@ -79,6 +80,10 @@ def set_link(one: Any, other: Any, *, is_cut: bool) -> None:
     for source, target in ((one, other), (other, one)):
         words = f"replace {target.address} lladdr 02:00:00:00:00:01" if is_cut else f"del {target.address}"
         subprocess.run(source.space.enter(f"ip neigh {words} dev lan0".split()), check=True, timeout=30)
+
+
+def _list_moments(after: float, before: float) -> list[float]:
+    return [after + number * BEAT_S for number in range(1, int((before - after) / BEAT_S))]
 
 
 def _signal(pids: Any, number: signal.Signals) -> None:
@@ -210,14 +215,25 @@ class RealWorld(World):
                 visitors.submit(visit, next(machines))
 
     def _watch_processes(self, is_over: threading.Event) -> None:
+        """Beside many clients, a round of this thread can take over 10 s. A process of two successive rounds has also
+        run between them."""
         started: dict[int, float] = {}
-        while not is_over.wait(0.5):
+        last_round: dict[int, float] = {}
+        while not is_over.wait(BEAT_S):
+            this_round: dict[int, float] = {}
             for name, machine in self.machines.items():
                 at = time.monotonic()
-                for pid in find_processes(machine, f"sleep {SINGLETON}"):
-                    self.beats.append(Ack(0, name, started.setdefault(pid, at), at, time.monotonic()))
-                if self.app.web and find_processes(machine, "httpd -f -p 8080"):
-                    self.web_beats.append(Ack(0, name, 0, at, time.monotonic()))
+                singletons = find_processes(machine, f"sleep {SINGLETON}")
+                web_servers = find_processes(machine, "httpd -f -p 8080") if self.app.web else []
+                now = time.monotonic()
+                for pids, beats in ((singletons, self.beats), (web_servers, self.web_beats)):
+                    for pid in pids:
+                        first_at = started.setdefault(pid, at)
+                        between = _list_moments(last_round.get(pid, at), at)
+                        beats.extend(Ack(0, name, first_at, moment, moment) for moment in between)
+                        beats.append(Ack(0, name, first_at, at, now))
+                        this_round[pid] = now
+            last_round = this_round
 
     # -- the operator --------------------------------------------------------------------------------------------------
 
