@@ -84,11 +84,9 @@ class _Table(Generic[T]):
         old_unreadable, self.unreadable = self.unreadable, {}
         for kv in items:
             key = self._records.parts(kv.key)
-            record = old.get(key)
-            if record is not None and record.mod_revision == kv.mod_revision:
-                self._items[key] = record
-            else:
-                self._decode(key, kv)
+            self._decode(key, kv)  # also at the same revision: the old record may be from a diverged member of etcd
+            if key in old and old[key] == self._items.get(key):
+                self._items[key] = old[key]  # readers recognize an unchanged record by its identity
         self.newest = max((kv.mod_revision for kv in items), default=0)
         return old != self._items or old_unreadable.keys() != self.unreadable.keys()
 

@@ -345,6 +345,13 @@ class RealWorld(World):
         self._off.remove(name)
         self.machines[name].start(ready=False)
 
+    async def boot(self, *names: str) -> None:
+        """Start machines that are off. They reach only each other."""
+        self._join({cut for cut in self._cuts if cut <= {*names}})
+        for name in names:
+            self._off.remove(name)
+            self.machines[name].start(ready=False)
+
     async def freeze(self, name: str) -> None:
         machine = self.machines[name]
         self._frozen[name] = {*machine.space.processes(), *machine.container_pids()}

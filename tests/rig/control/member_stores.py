@@ -54,7 +54,7 @@ class Server:
         async with SqliteStore(self.paths.store, CLOCK, limits) as old:
             await convert_to_etcd(self.paths, old, self.record, limits)
         await finish_store_change(self.paths, limits)
-        await self._open()
+        await self.open()
         await note_node(self.store, self.record.node)
 
     async def join(self, first: "Server") -> None:
@@ -67,9 +67,9 @@ class Server:
         write_member(
             self.files.record, msgspec.structs.replace(self.record, began_with=began_with, others=(first.place,))
         )
-        await self._open()
+        await self.open()
 
-    async def _open(self) -> None:
+    async def open(self) -> None:
         store = select_store(self.paths, CLOCK, self.config)
         await store.open()
         assert isinstance(store, MemberStore)

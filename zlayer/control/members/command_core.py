@@ -23,6 +23,7 @@ class MemberFiles:
         self.records = self.data / "member" / "snap" / "db"
         self.version = folder / "etcd.version"  # version of etcd that last used the data: MAJOR.MINOR.PATCH
         self.former = folder / "etcd.former"  # former data, while its records are copied into a new etcd
+        self.diverged = folder / "etcd.diverged"  # the last data that differed from that of the other members
         self.log = folder / "etcd.log"
         self.pid = folder / "etcd.pid"
         self.authority = folder / "authority.pem"
@@ -85,7 +86,7 @@ def build_command(
         "listen-peer-urls": member_url(anywhere, record.peer_port),
         "initial-advertise-peer-urls": member_url(record.host, record.peer_port),
         "initial-cluster": ",".join(record.began_with),
-        "initial-cluster-state": "new" if record.is_first else "existing",
+        "initial-cluster-state": "new" if record.is_first and not record.others else "existing",
         "initial-cluster-token": token or record.cluster,
         "client-cert-auth": "true",
         "trusted-ca-file": files.authority,

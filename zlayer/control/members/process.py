@@ -13,7 +13,7 @@ import signal
 from pathlib import Path
 
 from zlayer.base import system_calls
-from zlayer.base.files import make_folder, write_atomically
+from zlayer.base.files import make_folder, remove_tree, sync_folder, write_atomically
 from zlayer.base.pids import open_pid
 from zlayer.base.process import run
 from zlayer.config import StoreLimits
@@ -37,6 +37,9 @@ _FOLDERS = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"  # searched even 
 VERSION_S = START_S = 20.0
 END_S = 10.0  # time from SIGTERM to SIGKILL; etcd loses no data either way
 LOG_CAP_BYTES = 4 << 20
+# etcd exits with these errors if its data differs from a peer's, or lacks entries that it has acknowledged
+_DATA_ERRORS = (b"found data inconsistency with peers", b"Was the raft log corrupted, truncated, or lost?")
+_NOT_PUBLISHED = b"failed to publish local member"  # logged every 7 s; etcd serves no client until that has worked
 # Starts etcd in the background, not as a child of the control process, and writes its PID to a file. Its log is opened
 # for appending, so that it can be truncated while etcd runs.
 _START_IN_BACKGROUND = 'cd / && pid=$1 && shift && { "$@" >>"$0" 2>&1 & } && echo $! >"$pid"'
@@ -84,6 +87,7 @@ class MemberProcess:
     def __init__(self, files: MemberFiles, limits: StoreLimits) -> None:
         self._files = files
         self._limits = limits
+        self._log_offset = 0  # size of etcd's log at the last call of `start`
 
     async def start(self, record: MemberRecord, *, is_forced: bool = False) -> bool:
         """Start etcd unless it is running. Return whether it was started. Raises MissingToolError, HostError,
@@ -91,12 +95,14 @@ class MemberProcess:
         running = self._open_pidfd()
         if running is not None:
             os.close(running)
+            self._log_offset = self._measure_log()
             return False
         program = await find_program(await asyncio.to_thread(last_version, self._files))
         if program.doubt:
             log.info("etcd should be upgraded", extra={"program": program.path, "why": program.doubt})
         make_folder(self._files.data)  # etcd refuses a folder that other users may read
         self._cut_log()
+        self._log_offset = self._measure_log()
         await asyncio.to_thread(write_atomically, self._files.version, f"{program.version_text}\n".encode())
         # Members that begin together derive the cluster's ID from the same token.
         token = secrets.token_hex(8) if len(record.began_with) <= 1 else ""
@@ -142,6 +148,25 @@ class MemberProcess:
             return ""
         return self._files.log.read_text(errors="replace").strip().rpartition("\n")[2][-500:]
 
+    def has_refused_data(self) -> bool:
+        """Whether etcd has exited because its data does not fit that of another member. Blocks."""
+        if (running := self._open_pidfd()) is not None:
+            os.close(running)
+            return False
+        logged = self._read_log_since_start()
+        return any(error in logged for error in _DATA_ERRORS)
+
+    def count_failed_publications(self) -> int:
+        """Return how often etcd has failed to announce its start through Raft. Blocks."""
+        return self._read_log_since_start().count(_NOT_PUBLISHED)
+
+    def _read_log_since_start(self) -> bytes:
+        if not self._files.log.exists():
+            return b""
+        with self._files.log.open("rb") as file:
+            file.seek(max(self._log_offset, self._measure_log() - LOG_CAP_BYTES))
+            return file.read()
+
     def _pid(self) -> int:
         try:
             return int(self._files.pid.read_text())
@@ -172,8 +197,11 @@ class MemberProcess:
             return []
 
     def _cut_log(self) -> None:
-        if self._files.log.exists() and self._files.log.stat().st_size > LOG_CAP_BYTES:
+        if self._measure_log() > LOG_CAP_BYTES:
             os.truncate(self._files.log, 0)
+
+    def _measure_log(self) -> int:
+        return self._files.log.stat().st_size if self._files.log.exists() else 0
 
 
 async def _wait_readable(descriptor: int) -> None:
@@ -196,6 +224,23 @@ def last_version(files: MemberFiles) -> Version | None:
     return None
 
 
+def set_data_aside(files: MemberFiles) -> None:
+    """Rename the data of a stopped etcd that has diverged. Raises OSError."""
+    if files.diverged.exists():
+        remove_tree(files.diverged)
+    files.data.rename(files.diverged)
+    sync_folder(files.folder)
+
+
+def must_rejoin(files: MemberFiles) -> bool:
+    """Whether the data was set aside, and no new member has started since."""
+    return files.diverged.exists() and not files.former.exists() and not _has_log(files)
+
+
+def _has_log(files: MemberFiles) -> bool:
+    return (files.data / "member" / "wal").exists()
+
+
 def check_filled(files: MemberFiles, record: MemberRecord) -> None:
     """Raise HostError for a member whose data is missing. It has forgotten its votes, so it must never start again
     under its old ID."""
@@ -206,7 +251,7 @@ def check_filled(files: MemberFiles, record: MemberRecord) -> None:
             why="zlayer cluster force-leader was interrupted",
             fix="run it again: zlayer cluster force-leader",
         )
-    if record.id and not (files.data / "member" / "wal").exists():
+    if record.id and not _has_log(files):
         raise HostError(
             "this server's copy of the store is missing",
             where=str(files.data),

@@ -14,10 +14,18 @@ from zlayer.base.aio import supervise
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.members.address import MemberAddress
-from zlayer.control.members.command_core import MemberFiles, member_url, quota_option, snapshot_option
+from zlayer.control.members.command_core import MemberFiles, initial_member, member_url, quota_option, snapshot_option
 from zlayer.control.members.credentials import client_tls, renew_certificate
+from zlayer.control.members.divergence import DivergenceCheck
 from zlayer.control.members.local_member import with_host, write_member
-from zlayer.control.members.process import MemberProcess, check_filled, find_program, last_version
+from zlayer.control.members.process import (
+    MemberProcess,
+    check_filled,
+    find_program,
+    last_version,
+    must_rejoin,
+    set_data_aside,
+)
 from zlayer.control.members.reach import choose_own_host
 from zlayer.control.members.restarts import restart_in_turn
 from zlayer.control.members.upkeep import Upkeep, add_member, list_members
@@ -31,7 +39,7 @@ from zlayer.model.node import NodeRecord
 from zlayer.store import Tables
 from zlayer.store.etcd import EtcdStore, check_not_replaced
 from zlayer.store.etcd import messages_pb2 as pb
-from zlayer.store.etcd.calls import MEMBERS, STATUS
+from zlayer.store.etcd.calls import MEMBERS, REMOVE_MEMBER, STATUS
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +69,11 @@ class MemberStore(EtcdStore):
         self._refused = ""
         self._voters = 0  # 0: not known yet
         self._upkeep: Upkeep | None = None  # None until this member's ID is known
+        self._divergence: DivergenceCheck | None = None  # likewise
+        self._has_discarded = False
+        self._has_rejoined = False
+        self._member_ids: frozenset[int] = frozenset()
+        self._start_lock = asyncio.Lock()  # keeps etcd from starting while its data is set aside
 
     @property
     def problem(self) -> str:
@@ -69,9 +82,12 @@ class MemberStore(EtcdStore):
     async def open(self) -> None:
         """Start and open the store. In addition to the errors of EtcdStore, raises HostError when this server's data is
         missing, MissingToolError, and ForbiddenError when this server was removed from the cluster."""
+        if is_rejoining := must_rejoin(self.files):  # `_restart_when_exited` continues with that
+            self.record = msgspec.structs.replace(self.record, id="")
         check_filled(self.files, self.record)
         await asyncio.to_thread(renew_certificate, self.files, (self.record.host,), self._store_limits)
-        await self._process.start(self.record)
+        if not is_rejoining:
+            await self._process.start(self.record)
         try:
             await super().open()
             if self.record.id:  # a new member without an ID answers only after it has caught up with the others
@@ -184,12 +200,49 @@ class MemberStore(EtcdStore):
 
     async def _restart_when_exited(self) -> None:
         await self._process.ended()
-        log.warning("etcd exited, restarting it", extra={"why": self._process.last_words()})
-        await self._process.start(self.record)
+        async with self._start_lock:
+            if must_rejoin(self.files) and not self._has_rejoined:
+                await self._rejoin()
+            else:
+                log.warning("etcd exited, restarting it", extra={"why": self._process.last_words()})
+            await self._process.start(self.record)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SETTLED_S):
                 await self._process.ended()
             raise HostError("etcd exits right after its start", why=self._process.last_words())
+
+    async def _discard_member(self) -> None:
+        """Stop an etcd that has diverged, and set its data aside. `_restart_when_exited` then creates a new member."""
+        if self._has_discarded:  # the cause is still there, such as a disk that changes data
+            raise HostError(
+                "this server's copy of the store differs from the others again",
+                where=str(self.files.data),
+                fix=f"check its disk and memory; or on another server: zlayer node rm {self.record.node} --force",
+            )
+        log.warning(
+            "this server's copy of the store differs from the others, replacing it",
+            extra={"kept": str(self.files.diverged)},
+        )
+        async with self._start_lock:
+            await self._process.end()
+            await asyncio.to_thread(set_data_aside, self.files)
+            self.record = msgspec.structs.replace(self.record, id="")
+            self._has_rejoined = False
+        self._has_discarded = True
+        self._upkeep = self._divergence = None
+        self.client.removals += 1
+
+    async def _rejoin(self) -> None:
+        """Replace this server's member by a learner without data, which `Upkeep` promotes. Raises ConflictError,
+        StoreError."""
+        for member in (await self.client.call(MEMBERS, pb.MemberListRequest())).members:
+            if member.name == self.record.node:  # `add_member` would miss one with a former address
+                await self.client.call(REMOVE_MEMBER, pb.MemberRequest(id=member.id))
+        others = await add_member(self.client, member_url(self.record.host, self.record.peer_port))
+        began_with = (*others, initial_member(self.record))
+        self.record = msgspec.structs.replace(self.record, id="", is_voter=False, began_with=began_with)
+        await asyncio.to_thread(write_member, self.files.record, self.record)
+        self._has_rejoined = True
 
     async def _follow_options(self) -> None:
         """Restart an etcd that an earlier release has started without a limit for its log."""
@@ -210,7 +263,12 @@ class MemberStore(EtcdStore):
         if not self.record.is_voter and not self._process.has_option(quota_option(self.record)):
             # An earlier release of zlayer started etcd with other options; restarting a learner delays no requests
             await self.restart_member()
-        self._upkeep = self._upkeep or Upkeep(self, int(self.record.id, 16))
+        own = int(self.record.id, 16)
+        self._divergence = self._divergence or DivergenceCheck(self.client, self._process, own)
+        if self.record.is_voter and await self._divergence.has_diverged():
+            await self._discard_member()
+            return
+        self._upkeep = self._upkeep or Upkeep(self, own)
         is_busy = await self._upkeep.turn()
         await self._clock.sleep(BUSY_INTERVAL_S if is_busy else CHECK_INTERVAL_S)
 
@@ -246,6 +304,10 @@ class MemberStore(EtcdStore):
             for member in listed
             if f"{member.id:x}" != record.id and member.client_urls
         )
+        member_ids = frozenset(member.id for member in listed)
+        if self._member_ids - member_ids:
+            self.client.removals += 1
+        self._member_ids = member_ids
         self._voters = sum(not member.is_learner for member in listed)
         is_voter = not next(member.is_learner for member in listed if f"{member.id:x}" == record.id)
         record = msgspec.structs.replace(self.record, id=record.id, others=others, is_voter=is_voter)

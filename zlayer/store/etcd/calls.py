@@ -34,6 +34,7 @@ PROMOTE_MEMBER = Method("Cluster/MemberPromote", pb.MemberRequest, pb.MembersRes
 UPDATE_MEMBER = Method("Cluster/MemberUpdate", pb.MemberUpdateRequest, pb.MembersResponse)  # can be repeated safely
 ALARM = Method("Maintenance/Alarm", pb.AlarmRequest, pb.AlarmResponse)
 STATUS = Method("Maintenance/Status", pb.Empty, pb.StatusResponse)
+HASH = Method("Maintenance/HashKV", pb.HashRequest, pb.HashResponse)
 # the request of MoveLeader has the same fields as MemberRequest
 MOVE_LEADER = Method("Maintenance/MoveLeader", pb.MemberRequest, pb.Empty)
 DEFRAGMENT = Method("Maintenance/Defragment", pb.Empty, pb.Empty)

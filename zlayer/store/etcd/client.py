@@ -51,6 +51,7 @@ class EtcdClient:
         self._former: list[grpc.aio.Channel] = []  # channels with older certificates; open streams still use them
         self._at = 0
         self._deadlines: dict[str, set[asyncio.Timeout]] = {}  # of `while_in_use`, by endpoint
+        self.removals = 0  # how often a member was removed; its data may have differed from that of the others
         self.is_closed = False
 
     @property

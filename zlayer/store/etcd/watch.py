@@ -2,6 +2,8 @@
 
 A broken stream is reopened at the same revision, on the next member, without the caller noticing. So is a stream from a
 member that calls have left: one whose disk hangs keeps the stream open, but reports no changes.
+
+After a member was removed, the caller must list again: that member may have reported changes that the others lack.
 """
 
 import asyncio
@@ -29,6 +31,7 @@ class EtcdWatch:
         self._client = client
         self._wire = wire
         self._prefix = prefix
+        self._removals = client.removals
         self._next = from_revision  # all events before this revision were delivered or queued
         self._queue: deque[WatchBatch] = deque()
         self._pieces: list[pb.Event] = []  # events of an incomplete response
@@ -85,6 +88,12 @@ class EtcdWatch:
             raise CompactedError(
                 f"the history from revision {self._next} is gone",
                 why=f"it is compacted up to {answer.compact_revision + self._wire.offset}",
+                fix="list again, and watch from the list's revision + 1",
+            )
+        if self._removals != self._client.removals:
+            raise CompactedError(
+                f"the history before revision {self._next} may have changed",
+                why="a member of the store was removed",
                 fix="list again, and watch from the list's revision + 1",
             )
         if answer.canceled:
