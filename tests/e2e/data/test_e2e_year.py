@@ -114,8 +114,9 @@ def test_a_year_of_deploys_harms_no_service_and_nothing_grows(instance: Instance
     assert "a write failed" not in instance.zlayer("logs", "bank/client").stdout
     assert int(instance.zlayer("exec", "bank/db", "--", "psql", "-qtAc", "select n from orders").stdout) > STEPS
     for name in samples[0]:
-        # A sample may include a preview or a running check, so the least of some steps counts. For the disk, the peak
-        # counts: its use drops for one step whenever images are collected just before the sample.
-        choose = max if name == "disk" else min
-        middle, end = (choose(sample[name] for sample in samples[at - 16 : at]) for at in (STEPS // 2, STEPS))
+        values = [sample[name] for sample in samples]
+        if name == "disk":  # the peak counts: a busy machine collects the oldest image before many samples in a row
+            middle, end = max(values[: STEPS // 2]), max(values[STEPS // 2 :])
+        else:  # a sample may include a preview or a running check, so the least of some steps counts
+            middle, end = (min(values[at - 16 : at]) for at in (STEPS // 2, STEPS))
         assert end <= GROWTH * middle, name
