@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 # Below pytest's `timeout` in pyproject.toml, so that the wait fails first and reports its condition.
@@ -32,5 +32,14 @@ async def until(
     begun, limit_s = time.monotonic(), max(deadline_s, within_s)
     while not (value := condition()):
         assert time.monotonic() < begun + limit_s, f"waited {limit_s:g} s for {what}"
+        await asyncio.sleep(POLL_S)
+    return value
+
+
+async def until_awaited(condition: Callable[[], Awaitable[Value]], what: str) -> Value:
+    """Like `until`, for a condition that is a coroutine function."""
+    deadline = time.monotonic() + DEADLINE_S
+    while not (value := await condition()):
+        assert time.monotonic() < deadline, f"waited {DEADLINE_S:g} s for {what}"
         await asyncio.sleep(POLL_S)
     return value

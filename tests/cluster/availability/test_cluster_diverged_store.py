@@ -7,7 +7,7 @@ from histories.failover.real import real_world
 from histories.failover.rules import settle
 from histories.failover.steps import History
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 
 def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_diverged() -> None:
@@ -28,7 +28,7 @@ def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_dive
         asyncio.run(world.repair(""))
         server = world.machines[witness]
         server.wait(lambda: server.cluster_status()["may_fail"] == 1, "three members that answer", 60)
-        asyncio.run(world.restart_control(witness))  # it may have used another member while its own was starting
+        asyncio.run(world.restart_control(witness))  # the control process may have connected to another server's etcd
         assert asyncio.run(settle(world, 180))[1] == set()
         world.machines[early].zlayer("restart", f"shop/app-{witness}", timeout_s=120)
         server.wait(lambda: server.cluster_status()["may_fail"] == 1, "three voters", 60)

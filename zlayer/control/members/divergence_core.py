@@ -24,5 +24,5 @@ def compare_checksums(own: Checksum, others: Sequence[Checksum], voters: int) ->
 
 
 def find_majority(checksums: Sequence[Checksum], voters: int) -> Checksum | None:
-    """Return the checksum that more than half of all voters have. None: there is no such checksum."""
+    """Return the checksum of a majority of the voters, or None if no majority agrees."""
     return next((checksum for checksum, count in Counter(checksums).items() if count > voters // 2), None)

@@ -10,7 +10,7 @@ import signal
 import pytest
 from rig.control import member_stores
 from rig.seeds import choose_seed
-from rig.waiting import DEADLINE_S, until
+from rig.waiting import until, until_awaited
 
 from zlayer.config import Config, StoreLimits
 from zlayer.control.members import command_core, stop_member, store
@@ -23,7 +23,7 @@ from zlayer.store.etcd.calls import MOVE_LEADER, RANGE
 pytestmark = pytest.mark.timeout(400)
 
 LIMITS = StoreLimits()
-SYMPTOMS = ("follows", "stalls", "exits")  # of the member with the other history
+SYMPTOMS = ("follows", "stalls", "exits")  # how a diverged etcd behaves after its start
 
 
 @pytest.fixture(autouse=True)
@@ -35,7 +35,7 @@ async def power_off(server):
     await server.store.close()
     with contextlib.suppress(ProcessLookupError):
         os.kill(int(server.files.pid.read_text()), signal.SIGKILL)
-    await stop_member(server.paths, LIMITS)  # waits for its exit
+    await stop_member(server.paths, LIMITS)  # waits until the killed etcd has exited
 
 
 def take_snapshot(server):
@@ -54,14 +54,16 @@ def take_snapshot(server):
     return restore
 
 
-async def repeat(attempt):
-    """Return the first true result of a coroutine function. The store may fail during elections."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            with contextlib.suppress(StoreError):
-                if result := await attempt():
-                    return result
-            await asyncio.sleep(0.2)
+async def wait_for(condition, what):
+    """Wait for a condition that calls the store. The store may fail during elections."""
+
+    async def check():
+        try:
+            return await condition()
+        except StoreError:
+            return False
+
+    await until_awaited(check, what)
 
 
 async def add_nodes(server, prefix, count):
@@ -72,7 +74,7 @@ async def add_nodes(server, prefix, count):
             await member_stores.note_node(server.store, name)
             return True
 
-        await repeat(write)
+        await wait_for(write, "a write")
 
 
 async def make_leader(server):
@@ -84,7 +86,7 @@ async def make_leader(server):
             await server.store.client.call(MOVE_LEADER, pb.MemberRequest(id=own.id), at=leader.place)
         return leader == own
 
-    await repeat(move)
+    await wait_for(move, "the new leader of etcd")
 
 
 async def list_ids(server):
@@ -104,7 +106,7 @@ async def wait_for_agreement(servers):
         copies = [list((await client.call(RANGE, everything, at=server.place, timeout_s=2)).kvs) for server in servers]
         return copies[0] == copies[1] == copies[2]
 
-    await repeat(do_agree)
+    await wait_for(do_agree, "three voters with the same data")
 
 
 @contextlib.asynccontextmanager
