@@ -9,6 +9,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -20,16 +21,20 @@ READY_S = 45.0
 PORT_TRIES = 5
 
 
+_recent_ports: deque[int] = deque(maxlen=1000)  # a test may choose the ports of several servers before any binds them
+
+
 def free_ports(count: int) -> list[int]:
     """Return random free ports below the ephemeral range."""
     found: list[int] = []
     while len(found) < count:
         port = 20_000 + secrets.randbelow(10_000)
-        if port in found:
+        if port in found or port in _recent_ports:
             continue
         with contextlib.closing(socket.socket()) as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
             found.append(port)
+    _recent_ports.extend(found)
     return found
 
 
