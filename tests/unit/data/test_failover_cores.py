@@ -7,7 +7,7 @@ from zlayer.config import NodeLimits
 from zlayer.data.standby import commits_core, steps_core
 from zlayer.data.standby.commits_core import Commits, Stall, follow_stall, names_of
 from zlayer.model.node import OutageRecord
-from zlayer.model.storage.standbys import StandbyRecord
+from zlayer.model.storage.standbys import LogMark, StandbyRecord
 
 PLAIN = StandbyRecord(state="streaming", since=0.0, copy="copy", build="b", current_at=100.0)
 BEGUN = replace(PLAIN, period="p")
@@ -79,3 +79,19 @@ def test_only_progress_ends_a_stall(flushed, since) -> None:
 def test_when_the_standby_takes_over(record, facts, action) -> None:
     step = steps_core.next_step(record, steps_core.Facts(**facts), NodeLimits())
     assert (step.action, "node rm" in step.fix) == (action, False)
+
+
+@pytest.mark.parametrize("facts", [{}, SILENT], ids=["reports", "silent"])
+def test_a_forgotten_takeover_holds_the_database_and_builds_no_standby(facts) -> None:
+    mark = LogMark(system_id="1", replaced_at=0.0, restored_at=0.0)
+    found = steps_core.Facts(is_copy_empty=True, has_taken_over=True, **facts)
+    recorded = replace(found, way_back="zlayer volume move")
+
+    def decide(known, **changes):
+        return steps_core.next_step(replace(SYNCHRONOUS, mark=replace(mark, **changes)), known, NodeLimits())
+
+    assert decide(found).action == "wait"
+    assert decide(recorded).action == "hold"
+    assert decide(recorded, is_behind=True).fix.startswith("to use that data: zlayer volume move;")
+    assert decide(replace(recorded, is_outdated=True), is_behind=True).action == "build again"
+    assert decide(replace(found, has_taken_over=False)).action == "build again"

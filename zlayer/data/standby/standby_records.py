@@ -50,6 +50,7 @@ class Observations(msgspec.Struct, kw_only=True):
     unreached_s: float = 0.0
     faulty_since: float | None = None  # the database's machine cannot run it
     misplaced_since: float | None = None  # the store needs the standby's node
+    empty_since: float | None = None  # the standby's folder is missing
     replay_stall: Stall | None = None
     follow_at: dict[int, int] = {}  # by revision: a position of the primary after its start with that revision
     promoted_at: float | None = None

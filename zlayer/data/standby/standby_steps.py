@@ -4,10 +4,11 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from zlayer.data.node_calls import measure_volume
 from zlayer.data.standby.standby_core import (
     probe_command,
 )
-from zlayer.data.standby.standby_parts import remove_copy
+from zlayer.data.standby.standby_parts import remove_copy, update_holds
 from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.data.standby.standby_takeover import Takeover
 from zlayer.data.standby.standby_upkeep import Upkeep
@@ -18,6 +19,7 @@ from zlayer.model.election import LeaderRecord
 from zlayer.model.fencing_core import Stopped, find_deadlines, has_stopped
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
+from zlayer.model.storage.former_data import REJOINED
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import TAKEOVER, VolumeRecord
 from zlayer.store import LEADER, Record, allocation_spec, find_operation, replica_views, revision_key
@@ -29,6 +31,7 @@ PROBE_S = 1.0
 OFFER_S = 3.0  # a server that is named as the leader has so long to take the role
 SUSPECT_S = 2.0  # the standby starts to probe when the leader has waited so long for the database's node
 FRESH_S = 10.0  # an older probe proves nothing about the present
+STRAY_S = 60.0  # stray_data.py has so long to record an unknown folder on the standby's node
 _DISK_FAULTS = ("disk-missing", "state-unwritten")
 
 
@@ -64,6 +67,7 @@ class StandbyStep(Takeover):
             "build again": lambda: self._build_again(step.why),
             "remove": lambda: self._remove(node),
             "inherit": lambda: self._inherit(home, node),
+            "hold": lambda: self._hold(step.why),
             "switch over": lambda: self._begin_switchover(home, node),
             "pass the lead": lambda: self._pass_lead(node, step.why),
             "take over": lambda: self._take_over(home, node, facts, step.why),
@@ -78,6 +82,13 @@ class StandbyStep(Takeover):
     async def _replace_exiting(self, home: Record[VolumeRecord], node: NodeId, facts: Facts, why: str) -> None:
         self._record = msgspec.structs.replace(self._record, crash_takeover_at=self._now())  # stored with the takeover
         await self._take_over(home, node, facts, why)
+
+    async def _hold(self, why: str) -> None:
+        """Take the clients off a database that lacks commits."""
+        if (mark := self._record.mark) is not None:
+            event = self._event(f"the database gets no clients: {why}", "error")
+            await self._change(event, mark=msgspec.structs.replace(mark, is_behind=True, has_heir=False))
+            await update_holds(self._parts, self._key)
 
     def _find_next_leader(self, home: NodeId) -> NodeId | None:
         """Return another server that reports; best a third one, which may reach both sides."""
@@ -108,6 +119,8 @@ class StandbyStep(Takeover):
         if record.has_data and record.build and not is_disk_suspect:
             is_home_empty = not self._find_ready(node) and await self._is_empty(self._volume)
             is_copy_empty = self._find_running_copy() is None and await self._is_empty(self._copy_volume)
+        memory.empty_since = (memory.empty_since or self._now()) if is_copy_empty else None
+        has_taken_over, way_back = await self._find_forgotten_takeover() if is_copy_empty else (False, "")
         now, fault = self._now(), self._find_machine_fault(node) if record.is_synchronous else ""
         memory.faulty_since = (memory.faulty_since or now) if fault else None
         outage, stopped = self._find_outage(node)
@@ -122,6 +135,8 @@ class StandbyStep(Takeover):
             is_outdated=self._is_outdated(home),
             is_home_empty=is_home_empty,
             is_copy_empty=is_copy_empty,
+            has_taken_over=has_taken_over,
+            way_back=way_back,
             copy=self._describe_copy(),
             outage=outage,
             stopped=stopped,
@@ -143,6 +158,21 @@ class StandbyStep(Takeover):
             is_running=self._is_running(node),
             faulty_s=now - (memory.faulty_since or now),
         )
+
+    async def _find_forgotten_takeover(self) -> tuple[bool, str]:
+        """Return whether the standby's node has the database's own folder, and the command that uses it. There is none
+        until stray_data.py has made that folder a former copy."""
+        record = self._record
+        if record.node is None or record.survivor:  # a restored state has its own rules
+            return False, ""
+        # Before the records are read, because a former copy has its record before its folder is renamed
+        has_folder = not (await measure_volume(self._nodes, record.node, self._volume)).is_empty
+        for stored in self._cache.snapshot(self._tables.volume_formers).values():
+            former = stored.value
+            is_newer = former.why == REJOINED and former.at > record.current_at and not former.is_ordered
+            if is_newer and (former.volume, former.node) == (self._volume, record.node):
+                return True, former.command(self._name_of(record.node))
+        return has_folder and self._now() < (self._memory.empty_since or 0.0) + STRAY_S, ""
 
     def _describe_copy(self) -> CopyState:
         node = self._record.node

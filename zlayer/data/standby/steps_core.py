@@ -31,6 +31,7 @@ Action = Literal[
     "build again",
     "remove",
     "inherit",
+    "hold",
     "switch over",
     "pass the lead",
     "take over",
@@ -60,6 +61,9 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     is_outdated: bool = False  # the database's data was replaced after the standby was built
     is_home_empty: bool = False
     is_copy_empty: bool = False
+    # The standby's node has the database's own folder instead, so the store has forgotten a takeover
+    has_taken_over: bool = False
+    way_back: str = ""  # the command that uses that folder, once it is a former copy
     copy: CopyState = "running"
     outage: OutageRecord | None = None  # of the database's node, if that is silent or removed
     stopped: Stopped = "later"
@@ -88,6 +92,8 @@ def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
     """Return what the leader does next."""
     if record.state in TAKING_OVER:
         return _continue_takeover(record, facts)
+    if facts.has_taken_over and not facts.is_outdated:
+        return _after_forgotten_takeover(record, facts)
     if record.is_behind and facts.outage is None and not facts.is_outdated:
         return _with_old_data(record, facts)
     # The standby's login would be given to data that is being replaced
@@ -115,6 +121,17 @@ def _continue_takeover(record: StandbyRecord, facts: Facts) -> Step:
     if record.is_behind and facts.is_running:
         return Step("wait", "the database with the old data stops")
     return Step("promote")
+
+
+def _after_forgotten_takeover(record: StandbyRecord, facts: Facts) -> Step:
+    """Return the step if a server's snapshot has set the store back to before a takeover."""
+    if not facts.way_back:
+        return Step("wait", f"{facts.other} has data of the database in place of the standby's", "zlayer volume ls")
+    why = f"{facts.other} has newer data, from a failover that the servers have forgotten"
+    if record.mark is not None and not record.is_behind:
+        return Step("hold", why)
+    fix = f"to use that data: {facts.way_back}; to use that of {facts.home}, deploy once without `standby`"
+    return Step("wait", why, f"{fix}. The other data is kept as a former copy")
 
 
 def _with_old_data(record: StandbyRecord, facts: Facts) -> Step:
