@@ -327,6 +327,8 @@ def server_view(server: Server) -> NodeView:
         view.checks["clock"] = clocks
     if server.member is not None and server.member.problem:
         view.checks["own copy"] = server.member.problem
+    if server.member is not None and server.member.lost_changes:
+        view.checks["replaced copy"] = server.member.lost_changes
     registered = None  # the status must work before the cache has read the store
     if cache.revision > 0:
         registered = cache.snapshot(server.tables.nodes, partial=True).get((node.record.id,))

@@ -1,15 +1,29 @@
 """A server that boots from a snapshot has forgotten its votes, so the members of etcd can get two histories."""
 
 import asyncio
+import re
+import time
 
 import pytest
 from histories.failover.real import real_world
 from histories.failover.rules import settle
 from histories.failover.steps import History
 
+from zlayer.model.cluster import PEER_PORT
+
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
+STALLED_S = 60  # longer than a server waits for an etcd that does not follow
+CLOSE_PEER_PORT = f"""
+add table inet hoster
+add chain inet hoster input {{ type filter hook input priority -5; }}
+add chain inet hoster output {{ type filter hook output priority -5; }}
+add rule inet hoster input tcp dport {PEER_PORT} drop
+add rule inet hoster output tcp dport {PEER_PORT} drop
+"""
 
+
+@pytest.mark.long
 def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_diverged() -> None:
     with real_world(History("three servers", True, ())) as world:
         asyncio.run(settle(world))
@@ -33,3 +47,57 @@ def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_dive
         world.machines[early].zlayer("restart", f"shop/app-{witness}", timeout_s=120)
         server.wait(lambda: server.cluster_status()["may_fail"] == 1, "three voters", 60)
         assert "differs from the others, replacing it" in server.log.read_text()
+
+
+def read_status(server):
+    done = server.zlayer("status", check=False, timeout_s=30)
+    return " ".join(done.stdout.split())
+
+
+def forget_a_failover(world):
+    """Let the servers forget a failover. Return the machines of the former and of the newer database."""
+    roles = asyncio.run(settle(world))[0].roles
+    former, newer, third = roles["primary"], roles["standby"], roles["spare"]
+    asyncio.run(world.take_snapshot(third))
+    asyncio.run(world.power_off(former))
+    world.machines[newer].wait(lambda: asyncio.run(world.read_standby()).get("failover"), "the failover", 120)
+    before = len(world.acks)
+    world.machines[newer].wait(lambda: len(world.acks) > before + 20, "rows of the new database", 60)
+    for name in (third, newer):
+        asyncio.run(world.power_off(name))
+    asyncio.run(world.restore_snapshot(third))
+    asyncio.run(world.boot(former, third))
+    server = world.machines[former]
+    server.wait(lambda: server.cluster_status()["may_fail"] == 0, "a majority", 60)
+    asyncio.run(world.repair(""))
+    server.wait(lambda: "from a failover that the servers have forgotten" in read_status(server), "the error", 90)
+    return server, world.machines[newer]
+
+
+def test_the_old_database_gets_no_clients_after_the_servers_have_forgotten_a_failover() -> None:
+    with real_world(History("three servers", True, ())) as world:
+        server, newer = forget_a_failover(world)
+        assert server.zlayer("status", check=False).returncode == 1
+        command = re.search(r"to use that data: zlayer (.+?);", read_status(server))[1]
+        server.zlayer(*command.split(), "--yes", timeout_s=180)
+        assert asyncio.run(settle(world, 180))[1] == set()
+
+        warning = f"may lack changes that only {newer.name} had"
+        server.wait(lambda: warning in read_status(server), "the warning of lost changes", 90)
+        newer.inside(*re.search(r"on that server: (rm -r \S+)", read_status(server))[1].split())
+        server.wait(lambda: warning not in read_status(server), "the end of the warning", 60)
+
+
+def test_a_healthy_member_behind_a_closed_port_keeps_its_data_and_its_vote() -> None:
+    with real_world(History("three servers", True, ())) as world:
+        roles = asyncio.run(settle(world))[0].roles
+        server, closed = world.machines[roles["primary"]], world.machines[roles["spare"]]
+        asyncio.run(world.power_off(closed.name))
+        closed.inside("nft", CLOSE_PEER_PORT)
+        asyncio.run(world.repair(""))
+        server.wait(lambda: f":{PEER_PORT}, so open that TCP port" in read_status(server), "the port's name", 90)
+        time.sleep(STALLED_S)
+        assert "replacing it" not in closed.log.read_text()
+        closed.inside("nft", "delete table inet hoster")
+        server.wait(lambda: server.cluster_status()["may_fail"] == 1, "three voters", 60)
+        assert "replacing it" not in closed.log.read_text()

@@ -5,12 +5,15 @@ need the new URL, and this member needs a certificate for it.
 """
 
 import asyncio
+import contextlib
 import logging
 from typing import TYPE_CHECKING
 
 from zlayer.base.disk_space import describe_full_disk
 from zlayer.control.members.command_core import member_url
 from zlayer.control.members.local_member import Place, report_move, write_member
+from zlayer.control.members.process import describe_lost_changes
+from zlayer.control.members.reach import find_closed_peers
 from zlayer.errors import HostError, StoreUnavailableError
 from zlayer.store import SqliteStore, Store
 
@@ -32,6 +35,7 @@ class MemberAddress:
         self._place = place
         self._known = ""  # the peer URL that etcd has for this member
         self.problem = ""  # why this server's etcd does not answer; empty: it does
+        self.lost_changes = ""  # see `describe_lost_changes`
         self._closed_since: float | None = None  # monotonic seconds
 
     async def turn(self) -> None:
@@ -50,11 +54,18 @@ class MemberAddress:
         try:
             await store.client.call(STATUS, pb.Empty(), at=f"127.0.0.1:{store.record.store_port}", timeout_s=STATUS_S)
         except StoreUnavailableError as exc:
-            why = describe_full_disk(store.files.folder) or exc.why
+            why = describe_full_disk(store.files.folder) or await self._describe_closed_peers() or exc.why
             self.problem = f"etcd does not answer here, only on the other servers: {why}; its log: {store.files.log}"
             await self._end_hanging_member()
         else:
             self.problem, self._closed_since = "", None
+            self.lost_changes = await asyncio.to_thread(describe_lost_changes, store.files)
+
+    async def _describe_closed_peers(self) -> str:
+        with contextlib.suppress(StoreUnavailableError):
+            if closed := await find_closed_peers(await self._store.members()):
+                return f"it does not reach {', '.join(closed)}, so open that TCP port between the servers"
+        return ""
 
     async def _end_hanging_member(self) -> None:
         """End an etcd that was told to stop, closed its port, and does not exit. The store then starts another one."""

@@ -24,6 +24,7 @@ class MemberFiles:
         self.version = folder / "etcd.version"  # version of etcd that last used the data: MAJOR.MINOR.PATCH
         self.former = folder / "etcd.former"  # former data, while its records are copied into a new etcd
         self.diverged = folder / "etcd.diverged"  # the last data that differed from that of the other members
+        self.outdated = folder / "etcd.outdated"  # data from a snapshot of the disk, until it is replaced
         self.log = folder / "etcd.log"
         self.pid = folder / "etcd.pid"
         self.authority = folder / "authority.pem"

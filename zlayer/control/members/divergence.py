@@ -13,8 +13,9 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from zlayer.control.members.divergence_core import Checksum, compare_checksums, find_majority
+from zlayer.control.members.divergence_core import Checksum, Fault, compare_checksums, find_majority
 from zlayer.control.members.process import MemberProcess
+from zlayer.control.members.reach import find_closed_peers
 from zlayer.control.members.upkeep import STATUS_S, list_members
 from zlayer.control.members.voters_core import Member
 from zlayer.errors import CompactedError, InvalidError, StoreUnavailableError
@@ -33,6 +34,13 @@ class _Leadership(NamedTuple):
     leader: int
 
 
+class _Stall(NamedTuple):
+    """The start of a time in which a member reaches a working majority, but writes nothing."""
+
+    failures: int  # failed publications until then
+    last_write: int
+
+
 class DivergenceCheck:
     """Compares the data once under each leader of etcd. Keep the instance for as long as the member exists."""
 
@@ -43,18 +51,21 @@ class DivergenceCheck:
         self._own = own
         self._leadership: _Leadership | None = None
         self._revision: int | None = None  # etcd's revision that is still to be compared
-        self._excused: int | None = None  # failed publications from before the other members worked
+        self._stall: _Stall | None = None
 
-    async def has_diverged(self) -> bool:
-        """Return whether a majority works with a history that this voter cannot follow. Raises
-        StoreUnavailableError."""
-        if await asyncio.to_thread(self._process.has_refused_data):
-            return await self._do_others_agree()
+    async def find_fault(self, *, is_voter: bool) -> Fault | None:
+        """Return why this member cannot follow the history of a working majority; None: it can, or that is not known.
+        Raises StoreUnavailableError."""
+        if fault := await asyncio.to_thread(self._process.read_data_fault):
+            return fault if await self._do_others_agree() else None
+        return "diverged" if is_voter and await self._has_diverged() else None
+
+    async def _has_diverged(self) -> bool:
         try:
             status = await self._client.call(STATUS, pb.Empty(), at=self._client.endpoints[0], timeout_s=STATUS_S)
         except StoreUnavailableError:
             return await self._is_stuck()
-        self._excused = None
+        self._stall = None
         if (leadership := _Leadership(status.raft_term, status.leader)) != self._leadership:
             self._leadership, self._revision = leadership, status.header.revision
         return self._revision is not None and await self._differs_at(self._revision)
@@ -70,20 +81,24 @@ class DivergenceCheck:
         return verdict == "diverged"
 
     async def _is_stuck(self) -> bool:
-        """A member that has not followed since its start serves no clients, so it returns no checksum."""
-        excused, self._excused = self._excused, None
+        """A member that has not followed since its start serves no clients, so it returns no checksum. Nor does one
+        that still catches up, but that one writes."""
+        stall, self._stall = self._stall, None
         failures = await asyncio.to_thread(self._process.count_failed_publications)
         if not failures or not await self._do_others_agree():
             return False
-        self._excused = failures if excused is None else min(excused, failures)  # a restart resets the count
-        return failures >= self._excused + STUCK_PUBLICATIONS
+        last_write = await asyncio.to_thread(self._process.read_last_write)
+        if stall is None or last_write != stall.last_write or failures < stall.failures:  # a restart resets the count
+            stall = _Stall(failures, last_write)
+        self._stall = stall
+        return failures >= stall.failures + STUCK_PUBLICATIONS
 
     async def _do_others_agree(self) -> bool:
         """Whether this server reaches the leader, and a majority with the same data. etcd also refuses correct data if
-        a running member has diverged."""
+        a running member has diverged. Behind a firewall, a correct member stalls, and a new one could not start."""
         revision = (await self._client.call(RANGE, pb.RangeRequest(key=b"health"))).header.revision
         voters = await self._list_voters()
-        if not any(member.is_leader and member.answers for member in voters):
+        if not any(member.is_leader and member.answers for member in voters) or await find_closed_peers(voters):
             return False
         return find_majority(await self._read_other_checksums(voters, revision), len(voters)) is not None
 

@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 Verdict = Literal["same", "diverged", "unknown"]
+# Why a member must be replaced. diverged: it may have changes that the majority lacks. outdated: it only lacks changes
+Fault = Literal["diverged", "outdated"]
 
 
 class Checksum(NamedTuple):

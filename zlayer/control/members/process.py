@@ -18,6 +18,7 @@ from zlayer.base.pids import open_pid
 from zlayer.base.process import run
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command
+from zlayer.control.members.divergence_core import Fault
 from zlayer.errors import HostError, MissingToolError, ProcessFailedError, StoreCorruptError
 from zlayer.model.cluster import MemberRecord
 from zlayer.model.etcd_versions_core import (
@@ -38,7 +39,10 @@ VERSION_S = START_S = 20.0
 END_S = 10.0  # time from SIGTERM to SIGKILL; etcd loses no data either way
 LOG_CAP_BYTES = 4 << 20
 # etcd exits with these errors if its data differs from a peer's, or lacks entries that it has acknowledged
-_DATA_ERRORS = (b"found data inconsistency with peers", b"Was the raft log corrupted, truncated, or lost?")
+_DATA_ERRORS: dict[bytes, Fault] = {
+    b"found data inconsistency with peers": "diverged",
+    b"Was the raft log corrupted, truncated, or lost?": "outdated",
+}
 _NOT_PUBLISHED = b"failed to publish local member"  # logged every 7 s; etcd serves no client until that has worked
 # Starts etcd in the background, not as a child of the control process, and writes its PID to a file. Its log is opened
 # for appending, so that it can be truncated while etcd runs.
@@ -92,9 +96,7 @@ class MemberProcess:
     async def start(self, record: MemberRecord, *, is_forced: bool = False) -> bool:
         """Start etcd unless it is running. Return whether it was started. Raises MissingToolError, HostError,
         OSError."""
-        running = self._open_pidfd()
-        if running is not None:
-            os.close(running)
+        if self.is_running():
             self._log_offset = self._measure_log()
             return False
         program = await find_program(await asyncio.to_thread(last_version, self._files))
@@ -111,6 +113,12 @@ class MemberProcess:
         await run(shell_command, timeout_s=START_S, env=_environment(), is_vital=True)
         log.info("etcd started", extra={"pid": self._pid(), "program": program.path})
         return True
+
+    def is_running(self) -> bool:
+        """Whether etcd runs."""
+        if (running := self._open_pidfd()) is not None:
+            os.close(running)
+        return running is not None
 
     def has_option(self, option: str) -> bool:
         """Whether the running etcd was started with this `--name=value`."""
@@ -143,18 +151,29 @@ class MemberProcess:
         raise ProcessFailedError("etcd does not stop", where=str(self._files.folder), fix="check the kernel log: dmesg")
 
     def last_words(self) -> str:
-        """Return the last line of etcd's log, for error messages."""
+        """Return the last line of etcd's log, or the panic before its last stack trace, for error messages."""
         if not self._files.log.exists():
             return ""
-        return self._files.log.read_text(errors="replace").strip().rpartition("\n")[2][-500:]
+        logged = self._files.log.read_text(errors="replace").strip()
+        last = logged.rpartition("\n")[2]
+        if last.startswith("\t") and (start := logged.rfind("\npanic: ")) >= 0:  # Go indents the frames of a stack
+            last = logged[start + 1 :].partition("\n")[0]
+        return last[-500:]
 
-    def has_refused_data(self) -> bool:
-        """Whether etcd has exited because its data does not fit that of another member. Blocks."""
-        if (running := self._open_pidfd()) is not None:
-            os.close(running)
-            return False
+    def read_data_fault(self) -> Fault | None:
+        """Return why etcd has exited, if its data does not fit that of another member. Blocks."""
+        if self.is_running():
+            return None
         logged = self._read_log_since_start()
-        return any(error in logged for error in _DATA_ERRORS)
+        return next((fault for error, fault in _DATA_ERRORS.items() if error in logged), None)
+
+    def read_last_write(self) -> int:
+        """Return when etcd last wrote to its data, in nanoseconds. Blocks."""
+        times = [0]
+        for path in self._files.data.glob("member/*/*"):
+            with contextlib.suppress(FileNotFoundError):  # etcd renames and deletes files
+                times.append(path.stat().st_mtime_ns)
+        return max(times)
 
     def count_failed_publications(self) -> int:
         """Return how often etcd has failed to announce its start through Raft. Blocks."""
@@ -224,17 +243,35 @@ def last_version(files: MemberFiles) -> Version | None:
     return None
 
 
-def set_data_aside(files: MemberFiles) -> None:
-    """Rename the data of a stopped etcd that has diverged. Raises OSError."""
-    if files.diverged.exists():
-        remove_tree(files.diverged)
-    files.data.rename(files.diverged)
+def set_data_aside(files: MemberFiles, fault: Fault) -> None:
+    """Rename the data of a stopped etcd that must be replaced. Raises OSError."""
+    kept = files.diverged if fault == "diverged" else files.outdated
+    if kept.exists():
+        remove_tree(kept)
+    files.data.rename(kept)
     sync_folder(files.folder)
+
+
+def remove_outdated_data(files: MemberFiles) -> None:
+    """Delete outdated data once a new member has started. Raises OSError."""
+    if files.outdated.exists() and _has_log(files):
+        remove_tree(files.outdated)
+
+
+def describe_lost_changes(files: MemberFiles) -> str:
+    """Return the warning that lasts until an operator deletes the diverged data; empty: there is none. Blocks."""
+    if not files.diverged.exists():
+        return ""
+    return (
+        "its copy differed from that of the other servers, and was replaced. If one of those has booted from a "
+        "snapshot, the deploys, variables, secrets and revoked tokens since that snapshot may be undone; "
+        f"try: repeat such changes, then on that server: rm -r {files.diverged}"
+    )
 
 
 def must_rejoin(files: MemberFiles) -> bool:
     """Whether the data was set aside, and no new member has started since."""
-    return files.diverged.exists() and not files.former.exists() and not _has_log(files)
+    return (files.diverged.exists() or files.outdated.exists()) and not files.former.exists() and not _has_log(files)
 
 
 def _has_log(files: MemberFiles) -> bool:

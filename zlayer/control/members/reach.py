@@ -1,4 +1,4 @@
-"""Checks the network between a joining server and the members, before the store changes."""
+"""Checks the network between a server and the members, before the store changes."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -41,6 +41,18 @@ async def choose_own_host(members: Sequence[Member], own: str, joining: str, rea
             fix=f"{OPEN_SERVER_PORTS}; or name another address: zlayer join --advertise ADDRESS",
         )
     return own
+
+
+async def find_closed_peers(members: Sequence[Member]) -> list[str]:
+    """Return ADDRESS:PORT of the members that answer clients, but whose port for members this machine cannot reach."""
+
+    async def is_open(peer: str) -> bool:
+        host, _, port = peer.rpartition(":")
+        return bool(await _connect(host.strip("[]"), int(port)))
+
+    peers = [member.peer for member in members if member.answers]
+    results = await asyncio.gather(*map(is_open, peers))
+    return [peer for peer, result in zip(peers, results, strict=True) if not result]
 
 
 async def _connect(host: str, port: int) -> str | None:

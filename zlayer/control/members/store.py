@@ -17,6 +17,7 @@ from zlayer.control.members.address import MemberAddress
 from zlayer.control.members.command_core import MemberFiles, initial_member, member_url, quota_option, snapshot_option
 from zlayer.control.members.credentials import client_tls, renew_certificate
 from zlayer.control.members.divergence import DivergenceCheck
+from zlayer.control.members.divergence_core import Fault
 from zlayer.control.members.local_member import with_host, write_member
 from zlayer.control.members.process import (
     MemberProcess,
@@ -24,6 +25,7 @@ from zlayer.control.members.process import (
     find_program,
     last_version,
     must_rejoin,
+    remove_outdated_data,
     set_data_aside,
 )
 from zlayer.control.members.reach import choose_own_host
@@ -211,21 +213,22 @@ class MemberStore(EtcdStore):
                 await self._process.ended()
             raise HostError("etcd exits right after its start", why=self._process.last_words())
 
-    async def _discard_member(self) -> None:
-        """Stop an etcd that has diverged, and set its data aside. `_restart_when_exited` then creates a new member."""
+    async def _discard_member(self, fault: Fault) -> None:
+        """Stop etcd, and set its data aside. `_restart_when_exited` then creates a new member."""
         if self._has_discarded:  # the cause is still there, such as a disk that changes data
             raise HostError(
                 "this server's copy of the store differs from the others again",
                 where=str(self.files.data),
                 fix=f"check its disk and memory; or on another server: zlayer node rm {self.record.node} --force",
             )
-        log.warning(
-            "this server's copy of the store differs from the others, replacing it",
-            extra={"kept": str(self.files.diverged)},
-        )
+        if fault == "diverged":
+            kept = {"kept": str(self.files.diverged)}
+            log.warning("this server's copy of the store differs from the others, replacing it", extra=kept)
+        else:
+            log.warning("this server's copy of the store is from a snapshot, replacing it")
         async with self._start_lock:
             await self._process.end()
-            await asyncio.to_thread(set_data_aside, self.files)
+            await asyncio.to_thread(set_data_aside, self.files, fault)
             self.record = msgspec.structs.replace(self.record, id="")
             self._has_rejoined = False
         self._has_discarded = True
@@ -260,14 +263,18 @@ class MemberStore(EtcdStore):
 
     async def _maintain_members(self) -> None:
         await self._check_membership()
-        if not self.record.is_voter and not self._process.has_option(quota_option(self.record)):
-            # An earlier release of zlayer started etcd with other options; restarting a learner delays no requests
-            await self.restart_member()
+        if not self.record.id:  # the member was discarded
+            return
+        await asyncio.to_thread(remove_outdated_data, self.files)
         own = int(self.record.id, 16)
         self._divergence = self._divergence or DivergenceCheck(self.client, self._process, own)
-        if self.record.is_voter and await self._divergence.has_diverged():
-            await self._discard_member()
+        if fault := await self._divergence.find_fault(is_voter=self.record.is_voter):
+            await self._discard_member(fault)
             return
+        is_running_learner = not self.record.is_voter and self._process.is_running()
+        if is_running_learner and not self._process.has_option(quota_option(self.record)):
+            # An earlier release of zlayer started etcd with other options; restarting a learner delays no requests
+            await self.restart_member()
         self._upkeep = self._upkeep or Upkeep(self, own)
         is_busy = await self._upkeep.turn()
         await self._clock.sleep(BUSY_INTERVAL_S if is_busy else CHECK_INTERVAL_S)
@@ -294,6 +301,9 @@ class MemberStore(EtcdStore):
             record = msgspec.structs.replace(record, id=f"{status.header.member_id:x}")
         listed = (await self.client.call(MEMBERS, pb.MemberListRequest())).members
         if record.id not in {f"{member.id:x}" for member in listed}:
+            if self._has_successor(listed):
+                await self._discard_member("outdated")
+                return
             raise ForbiddenError(
                 "this server was removed from the cluster",
                 where=record.node,
@@ -315,6 +325,12 @@ class MemberStore(EtcdStore):
             await asyncio.to_thread(write_member, self.files.record, record)
             self.record = record
             self.client.set_endpoints((self._own_place, *others))
+
+    def _has_successor(self, listed: Sequence[pb.Member]) -> bool:
+        """Whether this server has replaced its member after the snapshot from which it has booted. A clone of the
+        machine has another address."""
+        own_url = member_url(self.record.host, self.record.peer_port)
+        return any(member.name == self.record.node and own_url in member.peer_urls for member in listed)
 
 
 def _in_brackets(host: str) -> str:

@@ -64,6 +64,7 @@ async def _query_member(client: EtcdClient, member: pb.Member, *, is_full: bool)
         id=member.id,
         node=member.name,
         place=urlsplit(member.client_urls[0]).netloc if member.client_urls else "",
+        peer=urlsplit(member.peer_urls[0]).netloc if member.peer_urls else "",
         is_learner=member.is_learner,
         is_full=is_full,
         answers=False,

@@ -18,6 +18,7 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     id: int
     node: str  # ID of the member's node; empty: the member has never started
     place: str = ""  # address:port for clients; empty: the member has never started
+    peer: str = ""  # address:port for the other members
     is_learner: bool = False
     answers: bool = True  # a voter must also have stored all changes
     size_bytes: int = 0

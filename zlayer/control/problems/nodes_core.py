@@ -26,6 +26,7 @@ _CHECK_SUMMARIES = {
     "arrival": "{node} does not reach the other nodes yet",
     "later backups": "there are later backups than the state that {node} was restored from",
     "own copy": "{node} has a problem with its copy of the cluster's state",
+    "replaced copy": "the cluster's state may lack changes that only {node} had",
     "servers' authority": "{node} has a problem with the servers' certificate authority",
     "store writes": "{node} cannot write to its store",
     VISITORS: "{node} answers /.zlayer/ready with 503, so load balancers avoid it",

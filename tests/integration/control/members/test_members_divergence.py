@@ -13,8 +13,8 @@ from rig.seeds import choose_seed
 from rig.waiting import until, until_awaited
 
 from zlayer.config import Config, StoreLimits
-from zlayer.control.members import command_core, stop_member, store
-from zlayer.control.members.process import set_data_aside
+from zlayer.control.members import command_core, read_member, stop_member, store
+from zlayer.control.members.process import describe_lost_changes, set_data_aside
 from zlayer.errors import StoreError
 from zlayer.store import Tables, WatchCache
 from zlayer.store.etcd import messages_pb2 as pb
@@ -39,17 +39,17 @@ async def power_off(server):
 
 
 def take_snapshot(server):
-    """Return a function that puts the member's data back."""
+    """Return a function that puts the member's folder back."""
     copy, pid = server.files.folder.with_name("snapshot"), int(server.files.pid.read_text())
     os.kill(pid, signal.SIGSTOP)
     try:
-        shutil.copytree(server.files.data, copy)
+        shutil.copytree(server.files.folder, copy)
     finally:
         os.kill(pid, signal.SIGCONT)
 
     def restore():
-        shutil.rmtree(server.files.data)
-        copy.rename(server.files.data)
+        shutil.rmtree(server.files.folder)
+        shutil.copytree(copy, server.files.folder)
 
     return restore
 
@@ -159,23 +159,34 @@ async def test_a_member_with_entries_that_the_majority_has_forgotten_is_replaced
         assert [server.files.diverged.exists() for server in (early, witness, forgetful)] == [False, True, False]
 
 
-async def test_a_follower_from_a_snapshot_votes_again_although_its_leader_remembers_more(tmp_path):
-    async with member_stores.servers(tmp_path, 3, LIMITS, LIMITS) as (first, second, third):
-        await make_leader(second)
-        restore_snapshot = take_snapshot(first)
-        await add_nodes(first, "kept", 5)
-        await power_off(first)
-        restore_snapshot()
-        await first.open()
-        await wait_for_agreement([second, first, third])
-        assert (await Tables(first.store).nodes.get("kept4")).value is not None
+@pytest.mark.parametrize("count", [3, pytest.param(2, marks=pytest.mark.long, id="learner")])
+async def test_a_follower_returns_each_time_that_it_boots_from_the_same_snapshot(tmp_path, count):
+    """The first time, its leader remembers more than it has. The second time, its member is no longer listed."""
+    async with member_stores.servers(tmp_path, count, LIMITS, LIMITS) as servers:
+        leader, follower = servers[0], servers[-1]
+        await until(lambda: follower.store.record.id and follower.store.record.is_voter == (count == 3))
+        restore_snapshot = take_snapshot(follower)
+        for number in range(2):
+            await make_leader(leader)
+            await add_nodes(leader, f"kept{number}-", 5)
+            former = follower.store.record.id
+            await power_off(follower)
+            restore_snapshot()
+            restored = read_member(follower.paths).id
+            await follower.open()
+            await until(lambda old=("", former, restored): follower.store.record.id not in old, "a new member")
+            if count == 3:
+                await wait_for_agreement(servers)
+            await until(lambda: not follower.files.outdated.exists(), "the removal of the outdated data")
+            assert (await Tables(follower.store).nodes.get(f"kept{number}-4")).value is not None
+        assert not describe_lost_changes(follower.files)
 
 
 @pytest.mark.parametrize("is_member_removed", [False, True])
 async def test_an_interrupted_replacement_continues_at_the_next_start(tmp_path, is_member_removed):
     async with member_stores.servers(tmp_path, 3, LIMITS, LIMITS) as (first, second, third):
         await power_off(third)
-        set_data_aside(third.files)
+        set_data_aside(third.files, "diverged")
         if is_member_removed:
             await store.add_member(first.store.client, store.member_url(third.record.host, third.record.peer_port))
         await third.open()
