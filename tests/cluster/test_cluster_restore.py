@@ -1,6 +1,7 @@
 """Restoring a backup of several servers: on a remaining server, and on a new machine when all servers are lost."""
 
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,8 @@ from rig.cluster import Cluster, Machine, cluster_of
 from rig.earlier_release import ROOT, earlier_release
 from rig.instance import Instance
 from rig.specs import deployment, service
+
+from zlayer.data.backups.state_uploads import SETTLE_S
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -239,6 +242,7 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         key.write_text(first.zlayer("backup", "key").stdout)
         first.zlayer("backup", "create", "-o", str(file))
         first.zlayer("backup", "create", "shop/web")
+        time.sleep(3 * SETTLE_S)  # the finished rollout causes a copy, too
         copies = set((target / "@cluster/snapshots").iterdir())
         first.zlayer("volume", "move", "shop/data", "node-2", "--yes")
         order = worker.data / "volumes/shop/data/order"

@@ -88,7 +88,8 @@ def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path,
 @pytest.mark.long
 def test_only_the_node_that_has_fenced_a_database_turns_visitors_away() -> None:
     with real_world(History("two workers", True, ())) as world:
-        world.machines["node-1"].deploy(deployment("site", web=service("web:v1")))
+        # A cut-off node without a site turns visitors away in any case
+        world.machines["node-1"].deploy(deployment("site", web=service("web:v1", 3, placement={"max_per_node": 1})))
         roles = asyncio.run(settle(world))[0].roles
         primary, standby = (world.machines[roles[role]] for role in ("primary", "standby"))
         for machine in (standby, primary):
