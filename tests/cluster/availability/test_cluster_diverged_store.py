@@ -78,9 +78,13 @@ def test_the_old_database_gets_no_clients_after_the_servers_have_forgotten_a_fai
     with real_world(History("three servers", True, ())) as world:
         server, newer = forget_a_failover(world)
         assert server.zlayer("status", check=False).returncode == 1
-        command = re.search(r"to use that data: zlayer (.+?);", read_status(server))[1]
-        server.zlayer(*command.split(), "--yes", timeout_s=180)
+        advice = re.compile(r"try: [^;]+; to use that data: zlayer (.+?);")
+        found = server.wait(lambda: advice.search(read_status(server)), "the advice below the error", 30)
+        assert "node lost" not in found.string
+        assert "volume rm" not in found.string
+        assert "until you delete it" in server.zlayer(*found[1].split(), "--yes", timeout_s=180).stderr
         assert asyncio.run(settle(world, 180))[1] == set()
+        assert f"{server.name} has a former copy of volume shop/data, which may have commits" in read_status(server)
 
         warning = f"may lack changes that only {newer.name} had"
         server.wait(lambda: warning in read_status(server), "the warning of lost changes", 90)

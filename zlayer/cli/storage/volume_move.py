@@ -53,7 +53,8 @@ def follow_move(name: str, path: str, query: dict[str, Any]) -> None:
         stopped = f"; stopped for {move.stopped_s:.0f} s" if move.stopped_s else ""
         click.echo(f"{', '.join(move.volumes)} moved to {move.target} ({users}{stopped})")
         days = round((move.kept_until - time.time()) / DAY_S)
-        click.echo(f"the former copy stays on {move.source} for {days} days", err=True)
+        duration = "until you delete it" if move.is_former_kept else f"for {days} days"
+        click.echo(f"the former copy stays on {move.source} {duration}", err=True)
         if move.problem:
             raise ConflictError(move.problem, fix=move.fix)
 

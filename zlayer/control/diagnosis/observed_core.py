@@ -15,6 +15,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, VirtualAddress
+from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.why import Listening
 
 LOOPBACK = "127.0.0.1"
@@ -29,6 +30,7 @@ class ObservedDeployment(msgspec.Struct, frozen=True, kw_only=True):
     rollouts: Mapping[str, RolloutRecord] = {}
     addresses: Mapping[str, VirtualAddress] = {}
     views: Mapping[str, Sequence[AllocationView]] = {}  # of replicas
+    standbys: Mapping[str, StandbyRecord] = {}
     jobs: Mapping[str, JobRecord] = {}
     runs: Mapping[str, Sequence[RunRecord]] = {}  # by number
     held_runs: Mapping[str, Collection[int]] = {}  # see `list_held`; empty unless a service waits for its data

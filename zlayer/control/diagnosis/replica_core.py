@@ -274,13 +274,20 @@ def _port_of(check: HealthCheck | None) -> int | None:
     return check.port if isinstance(check, TcpCheck) else None
 
 
+def _advise_on_hold(replica: _Replica) -> str:
+    """Return how to choose a side for a database with old data. The standby's record knows where the newer data is."""
+    standby = replica.survey.observed.standbys.get(replica.view.allocation.service)
+    if standby is not None and standby.is_behind and standby.fix:
+        return f"{standby.problem}; {standby.fix}"
+    return f"start the standby's machine if it is off. If it runs: {advise_on_old_data(replica.place.node)}"
+
+
 def _check_routing(replica: _Replica, status: AllocationStatus) -> Condition | None:
     view, survey, stats = replica.view, replica.survey, replica.survey.observed.stats
     if status.hold:
         text = HOLD_TEXTS[status.hold]
         if status.hold == "behind":
-            fix = f"start the standby's machine if it is off. If it runs: {advise_on_old_data(replica.place.node)}"
-            return make_condition("old-data", replica.place, f"{replica.name} {text}", text, fix)
+            return make_condition("old-data", replica.place, f"{replica.name} {text}", text, _advise_on_hold(replica))
         return make_condition("log-uncompared", replica.place, f"{replica.name} {text}", text)
     if not is_ready(view, stats):
         behind = [node.shown for node in stats if node.routing_revision < view.status_revision]

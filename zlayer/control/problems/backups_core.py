@@ -11,7 +11,14 @@ from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
-from zlayer.model.storage.former_data import MAY_BE_NEWER, REJOINED, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
+from zlayer.model.storage.former_data import (
+    MAY_BE_NEWER,
+    OLD_DATABASE,
+    REJOINED,
+    STRAY_STANDBY,
+    TAKEOVER_LEFT,
+    rank_stray,
+)
 from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unkept, describe_unmounted
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import VolumeKey, volume_name
@@ -32,6 +39,11 @@ _GIVEN_UP = {
     TAKEOVER_LEFT: (
         "which may have commits that the database lacks",
         "the standby was not synchronous when it took over",
+        "those commits",
+    ),
+    OLD_DATABASE: (
+        "which may have commits that the database lacks",
+        "it may have served clients before its newer data returned",
         "those commits",
     ),
     REJOINED: (
@@ -252,6 +264,8 @@ def find_failovers(status: ClusterStatus, now: float) -> Iterator[Finding]:
         is_kept = former.node in names and not (former.pending or former.is_ordered or former.is_returning)
         if former.why in _GIVEN_UP and former.is_only_copy and is_kept:
             volume, node = volume_name(former.volume), names[former.node]
+            if any(former.command(node) in standby.fix for standby in status.standbys):
+                continue  # the database's own error advises using it
             description, cause, content = _GIVEN_UP[former.why]
             yield Problem(
                 kind="stray-data",

@@ -304,6 +304,7 @@ class Deployments:
             pauses=self._by_service(tables.pauses).get(key, {}),
             rollouts=self._by_service(tables.rollouts).get(key, {}),
             addresses=self._by_service(tables.vips).get(key, {}),
+            standbys=self._by_service(tables.standbys).get(key, {}),
             jobs=self._by_service(tables.jobs).get(key, {}),
             runs=self._runs_by_service().get(key, {}),
             held_runs=self._find_held_runs(key),

@@ -67,7 +67,7 @@ class StandbyStep(Takeover):
             "build again": lambda: self._build_again(step.why),
             "remove": lambda: self._remove(node),
             "inherit": lambda: self._inherit(home, node),
-            "hold": lambda: self._hold(step.why),
+            "hold": lambda: self._hold(step),
             "switch over": lambda: self._begin_switchover(home, node),
             "pass the lead": lambda: self._pass_lead(node, step.why),
             "take over": lambda: self._take_over(home, node, facts, step.why),
@@ -83,11 +83,12 @@ class StandbyStep(Takeover):
         self._record = msgspec.structs.replace(self._record, crash_takeover_at=self._now())  # stored with the takeover
         await self._take_over(home, node, facts, why)
 
-    async def _hold(self, why: str) -> None:
+    async def _hold(self, step: Step) -> None:
         """Take the clients off a database that lacks commits."""
         if (mark := self._record.mark) is not None:
-            event = self._event(f"the database gets no clients: {why}", "error")
-            await self._change(event, mark=msgspec.structs.replace(mark, is_behind=True, has_heir=False))
+            event = self._event(f"the database gets no clients: {step.why}", "error")
+            behind = msgspec.structs.replace(mark, is_behind=True, has_heir=False)
+            await self._change(event, mark=behind, state="interrupted", problem=step.why, fix=step.fix)
             await update_holds(self._parts, self._key)
 
     def _find_next_leader(self, home: NodeId) -> NodeId | None:

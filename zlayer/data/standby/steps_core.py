@@ -128,10 +128,11 @@ def _after_forgotten_takeover(record: StandbyRecord, facts: Facts) -> Step:
     if not facts.way_back:
         return Step("wait", f"{facts.other} has data of the database in place of the standby's", "zlayer volume ls")
     why = f"{facts.other} has newer data, from a failover that the servers have forgotten"
-    if record.mark is not None and not record.is_behind:
-        return Step("hold", why)
-    fix = f"to use that data: {facts.way_back}; to use that of {facts.home}, deploy once without `standby`"
-    return Step("wait", why, f"{fix}. The other data is kept as a former copy")
+    fix = (
+        f"to use that data: {facts.way_back}; to use that of {facts.home}, deploy once without `standby`. "
+        "The other data is kept as a former copy"
+    )
+    return Step("wait" if record.mark is None or record.is_behind else "hold", why, fix)
 
 
 def _with_old_data(record: StandbyRecord, facts: Facts) -> Step:

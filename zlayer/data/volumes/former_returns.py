@@ -23,10 +23,17 @@ from zlayer.link.work import (
 )
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
-from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_FORMER, FormerRecord, former_id, rank_stray
+from zlayer.model.storage.former_data import (
+    MAY_BE_NEWER,
+    OLD_DATABASE,
+    STRAY_FORMER,
+    FormerRecord,
+    former_id,
+    rank_stray,
+)
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import RETURN, RETURNING, VolumeKey, VolumeRecord, volume_name
-from zlayer.store import Record, Tables, WatchCache
+from zlayer.store import Record, Tables, WatchCache, service_key
 
 log = logging.getLogger(__name__)
 
@@ -102,6 +109,7 @@ class FormerReturns:
         tables, now, name = self._tables, self._clock.now(), formers[0].value.id
         guards, writes = stop_lost_users(self._cache, tables, self._volumes, plan.volumes, now)
         found, emptied = {stored.value.volume: stored for stored in formers}, ""
+        is_behind = self._has_old_database(plan)
         starts = MissingWrites(self._cache, tables, volume[0], now)
         starts.start_users(found.keys())
         guards += starts.guards
@@ -132,7 +140,8 @@ class FormerReturns:
                     node=home.value.node,
                     id=former_id(now),
                     at=now,
-                    why=f"the return of {name}",
+                    why=OLD_DATABASE if is_behind else f"the return of {name}",
+                    is_only_copy=is_behind,
                     pending="keep volume",
                     is_replaced=home.value.node == node,
                 )
@@ -151,6 +160,12 @@ class FormerReturns:
         writes += [tables.volume_moves.op_put(volume, move), tables.op_put_decision(event)]
         if not await self._cache.write(tables, guards, writes):
             raise ConflictError(f"volume {volume_name(volume)} was changed by others at the same time", fix="try again")
+
+    def _has_old_database(self, plan: MovePlan) -> bool:
+        """Return whether the volumes have a database that lacks commits. It may have acknowledged others since."""
+        keys = (service_key(*name.split("/")) for name in plan.services)
+        standbys = (self._cache.find(self._tables.standbys, *key).value for key in keys)
+        return any(standby is not None and standby.is_behind for standby in standbys)
 
     def _list_older_strays(self, chosen: FormerRecord) -> list[Record[FormerRecord]]:
         """Return the former copies that a survey found, and that are older than the `chosen` stray copy."""

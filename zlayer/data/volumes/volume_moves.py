@@ -424,6 +424,9 @@ class VolumeMoves:
         return self._tables.op_put_decision(event)
 
     def _describe(self, record: MoveRecord) -> MoveView:
+        volume = record.volumes[0]
+        key = (volume[0], record.source, former_id(record.started_at), *volume[1:])
+        former = self._cache.find(self._tables.volume_formers, *key).value
         return MoveView(
             volumes=tuple(map(volume_name, record.volumes)),
             services=record.services,
@@ -437,4 +440,5 @@ class VolumeMoves:
             problem=record.problem,
             fix=record.fix,
             kept_until=max(record.ended_at, record.retired_at) + KEPT_S if record.state == "done" else 0.0,
+            is_former_kept=former is not None and former.is_only_copy,
         )

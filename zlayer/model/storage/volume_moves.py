@@ -74,6 +74,7 @@ class MoveView(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     fix: str = ""
     kept_until: float = 0.0  # Unix seconds; until then, `source` keeps the former copy
+    is_former_kept: bool = False  # the former copy stays after `kept_until`, until it is deleted
 
 
 class PassStart(msgspec.Struct, frozen=True, kw_only=True):
