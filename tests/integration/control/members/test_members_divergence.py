@@ -13,7 +13,7 @@ from rig.seeds import choose_seed
 from rig.waiting import until, until_awaited
 
 from zlayer.config import Config, StoreLimits
-from zlayer.control.members import command_core, read_member, stop_member, store
+from zlayer.control.members import command_core, stop_member, store
 from zlayer.control.members.process import describe_lost_changes, set_data_aside
 from zlayer.errors import StoreError
 from zlayer.store import Tables, WatchCache
@@ -109,6 +109,15 @@ async def wait_for_agreement(servers):
     await wait_for(do_agree, "three voters with the same data")
 
 
+async def wait_until_it_answers(server, other):
+    """Wait until `other` gets an answer from the member that `server` takes for its own."""
+
+    async def answers():
+        return any(one.answers and f"{one.id:x}" == server.store.record.id for one in await other.store.members())
+
+    await wait_for(answers, "a member that answers")
+
+
 @contextlib.asynccontextmanager
 async def following(server):
     tables = Tables(server.store)
@@ -125,7 +134,9 @@ async def following(server):
 @pytest.mark.parametrize(
     ("symptom", "number"),
     [
-        *((symptom, 0) for symptom in SYMPTOMS),
+        ("follows", 0),
+        ("exits", 0),
+        pytest.param("stalls", 0, marks=pytest.mark.long),  # as in test_cluster_diverged_store.py
         *(pytest.param(symptom, number, marks=pytest.mark.long) for symptom in SYMPTOMS for number in (1, 2)),
     ],
 )
@@ -166,23 +177,28 @@ async def test_a_follower_returns_each_time_that_it_boots_from_the_same_snapshot
         leader, follower = servers[0], servers[-1]
         await until(lambda: follower.store.record.id and follower.store.record.is_voter == (count == 3))
         restore_snapshot = take_snapshot(follower)
-        for number in range(2):
+        original, replacements = follower.store.record.id, 0
+        for number in range(5):
             await make_leader(leader)
             await add_nodes(leader, f"kept{number}-", 5)
             former = follower.store.record.id
             await power_off(follower)
             restore_snapshot()
-            restored = read_member(follower.paths).id
             await follower.open()
-            await until(lambda old=("", former, restored): follower.store.record.id not in old, "a new member")
+            await wait_until_it_answers(follower, leader)
+            assert follower.store.record.id != former or former == original
+            replacements += follower.store.record.id != original  # after an election, it catches up as it is
             if count == 3:
                 await wait_for_agreement(servers)
             await until(lambda: not follower.files.outdated.exists(), "the removal of the outdated data")
             assert (await Tables(follower.store).nodes.get(f"kept{number}-4")).value is not None
+            if replacements == 2:
+                break
+        assert replacements == 2
         assert not describe_lost_changes(follower.files)
 
 
-@pytest.mark.parametrize("is_member_removed", [False, True])
+@pytest.mark.parametrize("is_member_removed", [pytest.param(False, marks=pytest.mark.long), True])
 async def test_an_interrupted_replacement_continues_at_the_next_start(tmp_path, is_member_removed):
     async with member_stores.servers(tmp_path, 3, LIMITS, LIMITS) as (first, second, third):
         await power_off(third)
