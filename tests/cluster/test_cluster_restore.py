@@ -1,7 +1,10 @@
 """Restoring a backup of several servers: on a remaining server, and on a new machine when all servers are lost."""
 
+import io
+import json
+import os
 import re
-import time
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -10,7 +13,10 @@ from rig.earlier_release import ROOT, earlier_release
 from rig.instance import Instance
 from rig.specs import deployment, service
 
-from zlayer.data.backups.state_uploads import SETTLE_S
+from zlayer.data import read_key, repository_password
+from zlayer.data.state.content import RecordEntry, read_entries
+from zlayer.data.state.envelope import BackupReader
+from zlayer.node.agent.data.node_data import STATE_FILE
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -228,6 +234,22 @@ def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Pat
         server.zlayer("backup", "verify", "shop/web")
 
 
+def read_copied_volume(target: Path, key_file: Path) -> bytes:
+    """Return the record of the volume shop/data in the target's newest copy of the state; empty: there is none."""
+    key = read_key(key_file.read_text().split()[-1])
+    repository = ["restic", "--no-lock", "--no-cache", "-r", str(target / "@cluster")]
+    dumped = subprocess.run(
+        [*repository, "dump", "--tag", "state", "latest", STATE_FILE],
+        env=os.environ | {"RESTIC_PASSWORD": repository_password(key, "@cluster")},
+        capture_output=True,
+        check=True,
+        timeout=60,
+    )
+    entries = read_entries(BackupReader(io.BytesIO(dumped.stdout), STATE_FILE), [key], STATE_FILE)
+    records = (entry for entry in entries if isinstance(entry, RecordEntry))
+    return next((record.value for record in records if record.key.endswith("volumes/shop/data")), b"")
+
+
 @pytest.mark.parametrize("source", ["target", "earlier file"])
 def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, source: str) -> None:
     with cluster_of(3) as cluster:
@@ -242,12 +264,11 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         key.write_text(first.zlayer("backup", "key").stdout)
         first.zlayer("backup", "create", "-o", str(file))
         first.zlayer("backup", "create", "shop/web")
-        time.sleep(3 * SETTLE_S)  # the finished rollout causes a copy, too
-        copies = set((target / "@cluster/snapshots").iterdir())
         first.zlayer("volume", "move", "shop/data", "node-2", "--yes")
         order = worker.data / "volumes/shop/data/order"
         order.write_text("8")
-        first.wait(lambda: {*(target / "@cluster/snapshots").glob("?" * 64)} - copies, "a copy of the state", 60)
+        home = next(one["id"] for one in json.loads(first.api("GET", "/api/v1/nodes").body) if one["name"] == "node-2")
+        first.wait(lambda: home.encode() in read_copied_volume(target, key), "a copy of the state with the move", 60)
         first.stop_server()
 
         new.name = "node-1"
@@ -255,11 +276,11 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         more = ("--key-file", str(key), "--config-dir", str(new.config), "--yes")
         restored = new.run_on_machine("backup", "restore", *words, *more)
         assert restored.returncode == 0, restored.stderr
+        worker.stop_server()  # otherwise it may reach the new server, and is not silent
         new.start()
         cluster.server = new
         is_on_silent_worker = source == "target"  # the earlier state does not know the move
         assert new.zlayer("restore", "--all", "--yes", check=False).returncode == is_on_silent_worker
-        worker.stop_server()
         worker.join_with(cluster.token())
         confirm(worker)
         if source == "earlier file":
