@@ -23,7 +23,6 @@ add rule inet hoster output tcp dport {PEER_PORT} drop
 """
 
 
-@pytest.mark.long
 def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_diverged() -> None:
     with real_world(History("three servers", True, ())) as world:
         asyncio.run(settle(world))

@@ -134,9 +134,7 @@ async def following(server):
 @pytest.mark.parametrize(
     ("symptom", "number"),
     [
-        ("follows", 0),
-        ("exits", 0),
-        pytest.param("stalls", 0, marks=pytest.mark.long),  # as in test_cluster_diverged_store.py
+        *((symptom, 0) for symptom in SYMPTOMS),
         *(pytest.param(symptom, number, marks=pytest.mark.long) for symptom in SYMPTOMS for number in (1, 2)),
     ],
 )
@@ -170,7 +168,7 @@ async def test_a_member_with_entries_that_the_majority_has_forgotten_is_replaced
         assert [server.files.diverged.exists() for server in (early, witness, forgetful)] == [False, True, False]
 
 
-@pytest.mark.parametrize("count", [3, pytest.param(2, marks=pytest.mark.long, id="learner")])
+@pytest.mark.parametrize("count", [3, pytest.param(2, id="learner")])
 async def test_a_follower_returns_each_time_that_it_boots_from_the_same_snapshot(tmp_path, count):
     """The first time, its leader remembers more than it has. The second time, its member is no longer listed."""
     async with member_stores.servers(tmp_path, count, LIMITS, LIMITS) as servers:
@@ -198,7 +196,7 @@ async def test_a_follower_returns_each_time_that_it_boots_from_the_same_snapshot
         assert not describe_lost_changes(follower.files)
 
 
-@pytest.mark.parametrize("is_member_removed", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("is_member_removed", [False, True])
 async def test_an_interrupted_replacement_continues_at_the_next_start(tmp_path, is_member_removed):
     async with member_stores.servers(tmp_path, 3, LIMITS, LIMITS) as (first, second, third):
         await power_off(third)
