@@ -1,5 +1,6 @@
 """Settings for all tests. Random tests are limited by the number of their examples, never by time."""
 
+import gc
 import os
 import signal
 import sys
@@ -36,9 +37,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--faults-page", type=Path, help="write tests/FAULTS.md from the results of the faults under load")
 
 
+def pytest_collection() -> None:
+    """Pause the garbage collector, which would take a quarter of the time of the imports."""
+    gc.disable()
+
+
 def pytest_collection_finish() -> None:
     """Prepare the decoders before the tests, because parts of a node run threads in this process."""
     prepare_decoders()
+    gc.collect()
+    gc.freeze()  # later collections need not visit the modules and tests
+    gc.enable()
 
 
 def pytest_configure(config: pytest.Config) -> None:

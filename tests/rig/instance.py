@@ -21,13 +21,14 @@ from rig import janitor
 from rig.images import NOBODY, PORT, registry_storage, start_registry
 from rig.namespaces import Namespaces
 from rig.node.cgroups import cgroups_of
-from rig.waiting import DEADLINE_S
+from rig.waiting import DEADLINE_S, choose_pause_s
 from rig.warm import WarmProcess, can_be_warm, run_warm
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import ZlayerError
 
 ROOT = Path(__file__).parents[2]
 PYTHON = sys.executable
+POLL_S = 0.05
 
 
 class Answer(NamedTuple):
@@ -346,14 +347,13 @@ class Instance:
     def wait(self, condition: Callable[[], Any], what: str, timeout_s: float = 0.0) -> Any:
         """Poll until the condition is true; return its value. `timeout_s`: how long a slow step may take on an idle
         machine. Three times as much replaces the usual deadline, if that is longer."""
-        limit_s = max(DEADLINE_S, 3 * timeout_s)
-        deadline = time.monotonic() + limit_s
+        begun, limit_s = time.monotonic(), max(DEADLINE_S, 3 * timeout_s)
         while True:
             found = condition()
             if found:
                 return found
-            assert time.monotonic() < deadline, f"waited {limit_s:g} s for {what}\n{self.log_end()}"
-            time.sleep(0.05)
+            assert time.monotonic() < begun + limit_s, f"waited {limit_s:g} s for {what}\n{self.log_end()}"
+            time.sleep(choose_pause_s(begun, POLL_S))
 
     def api_checks(self) -> dict[str, str]:
         """Return the checks that the node reports; nothing while it does not answer."""

@@ -10,8 +10,15 @@ DEADLINE_S = 90.0
 # For tests of the data plane alone. It closes idle connections after 60 s, which would hide one that has leaked.
 PROXY_DEADLINE_S = DEADLINE_S / 2
 POLL_S = 0.005
+PAUSE_SHARE = 0.03  # of the time that a wait has taken so far
+LONGEST_PAUSE_S = 0.5
 
 Value = TypeVar("Value")
+
+
+def choose_pause_s(begun: float, shortest_s: float = POLL_S) -> float:
+    """Return the pause before the next poll. It grows, because a long wait would take the CPU from other tests."""
+    return min(max(shortest_s, PAUSE_SHARE * (time.monotonic() - begun)), LONGEST_PAUSE_S)
 
 
 def wait_until(
@@ -21,7 +28,7 @@ def wait_until(
     begun, limit_s = time.monotonic(), max(deadline_s, within_s)
     while not (value := condition()):
         assert time.monotonic() < begun + limit_s, f"waited {limit_s:g} s for {what}"
-        time.sleep(POLL_S)
+        time.sleep(choose_pause_s(begun))
     return value
 
 
@@ -32,14 +39,14 @@ async def until(
     begun, limit_s = time.monotonic(), max(deadline_s, within_s)
     while not (value := condition()):
         assert time.monotonic() < begun + limit_s, f"waited {limit_s:g} s for {what}"
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(choose_pause_s(begun))
     return value
 
 
 async def until_awaited(condition: Callable[[], Awaitable[Value]], what: str) -> Value:
     """Like `until`, for a condition that is a coroutine function."""
-    deadline = time.monotonic() + DEADLINE_S
+    begun = time.monotonic()
     while not (value := await condition()):
-        assert time.monotonic() < deadline, f"waited {DEADLINE_S:g} s for {what}"
-        await asyncio.sleep(POLL_S)
+        assert time.monotonic() < begun + DEADLINE_S, f"waited {DEADLINE_S:g} s for {what}"
+        await asyncio.sleep(choose_pause_s(begun))
     return value
