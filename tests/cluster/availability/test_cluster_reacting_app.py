@@ -22,7 +22,8 @@ def await_write(world: RealWorld, what: str, former: float | None = None) -> Non
 def test_with_all_connections_taken_commits_stop_waiting_and_a_broken_database_fails_over() -> None:
     with real_world(History("two workers", True, (), App("idle", "rps")), preparation=SOONER) as world:
         server, roles = world.machines["node-1"], asyncio.run(settle(world, 180))[0].roles
-        assert "all connections of shop/db are in use" in server.zlayer("status", check=False).stdout
+        exhausted = "all connections of shop/db are in use"  # the pool fills, and then a periodic check sees it
+        server.wait(lambda: exhausted in server.zlayer("status", check=False).stdout, "the problem", 30)
         asyncio.run(world.cut_pair(roles["primary"], roles["standby"]))
         await_write(world, "commits without the standby")
         asyncio.run(world.repair(""))
