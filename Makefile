@@ -167,6 +167,7 @@ histories-simulated:
 	PYTHONPATH=tests $(PYTHON) -m histories.kinds $(or $(FIRST),0) $$(($(or $(SENDERS),500) / 5))
 histories-real: # these mostly wait, so they run beside the others
 	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
+	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --etcd --jobs 3
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8
 
 lint: setup-test ## formatters, linters, types, import layers, the links of the docs

@@ -7,12 +7,12 @@ from functools import partial
 
 from histories.failover.real import run_on_nodes
 from histories.failover.simulated import simulate
-from histories.failover.steps import make_history
+from histories.failover.steps import make_etcd_history, make_history
 from histories.pools import make_forked_pool
 
 
-def run(seed: int, *, is_real: bool) -> bool:
-    history = make_history(seed)
+def run(seed: int, *, is_real: bool, is_of_etcd: bool) -> bool:
+    history = make_etcd_history(seed) if is_of_etcd else make_history(seed)
     try:
         violation, log = (run_on_nodes if is_real else simulate)(history)
     except Exception:  # counts as a violation, and the other histories go on
@@ -27,10 +27,12 @@ def main() -> int:
     parser.add_argument("first", type=int, help="the first seed")
     parser.add_argument("count", type=int)
     parser.add_argument("--real", action="store_true", help="on real nodes; needs root, and takes minutes for each")
+    parser.add_argument("--etcd", action="store_true", help="faults of the servers' etcd; implies --real")
     parser.add_argument("--jobs", type=int, default=1, help="number of histories that run at once")
     asked = parser.parse_args()
+    run_seed = partial(run, is_real=asked.real or asked.etcd, is_of_etcd=asked.etcd)
     with make_forked_pool(asked.jobs) as pool:
-        passed = sum(pool.map(partial(run, is_real=asked.real), range(asked.first, asked.first + asked.count)))
+        passed = sum(pool.map(run_seed, range(asked.first, asked.first + asked.count)))
     print(f"{asked.count} histories, {asked.count - passed} with a violation")
     return int(passed < asked.count)
 

@@ -6,6 +6,7 @@ import http.client
 import itertools
 import json
 import os
+import re
 import signal
 import socket
 import struct
@@ -29,8 +30,9 @@ from rig.namespaces import Namespaces
 from rig.specs import deployment, endpoint, service
 
 from histories.failover.rules import WEB_HOST, ViolationError, World, play
-from histories.failover.steps import DISK_FAULTS, LAYOUTS, History
+from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, OUTVOTING, History
 from zlayer.config import NodeLimits
+from zlayer.model.cluster import PEER_PORT
 from zlayer.node.agent.machine_meter import read_memory
 
 QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
@@ -60,6 +62,13 @@ import msgspec, zlayer.daemon.lifecycle as lifecycle
 from zlayer.config import NodeLimits
 copy = lifecycle.copy_config
 lifecycle.copy_config = lambda config: msgspec.structs.replace(copy(config), nodes=NodeLimits(**{}))
+"""
+_CLOSE_PEER_PORT = f"""
+add table inet hoster
+add chain inet hoster input {{ type filter hook input priority -5; }}
+add chain inet hoster output {{ type filter hook output priority -5; }}
+add rule inet hoster input tcp dport {PEER_PORT} drop
+add rule inet hoster output tcp dport {PEER_PORT} drop
 """
 _READ = """select coalesce((select setting from pg_file_settings where name = 'max_connections' order by seqno desc
     limit 1), '0'), string_agg(n::text, '|') from written"""
@@ -106,6 +115,8 @@ class RealWorld(World):
         self._off: set[str] = set()
         self._full: set[str] = set()
         self._broken: set[str] = set()  # the machines whose database cannot start
+        self._closed: set[str] = set()  # the machines whose firewall drops the traffic between the members of etcd
+        self._has_old_disk = False
         self._disks: dict[str, BlockDisk] = {}
         self.memory_bytes = read_memory(Path("/proc/meminfo").read_text())[1]
         self.pools: dict[str, GrowingPool] = {}
@@ -163,7 +174,7 @@ class RealWorld(World):
         stack.callback(is_over.set)
         stack.callback(self._end_faults)
 
-    def file(self, *, has_app: bool = True, is_broken: bool = False) -> str:
+    def file(self, *, has_app: bool = True, has_standby: bool = True, is_broken: bool = False) -> str:
         def sleeper(mark: str, **more: object) -> dict[str, object]:
             quick = {"stop": {"signal": "SIGKILL"}, "update": {"min_healthy_time": "0s"}}
             return {"image": {"name": self.image}, "command": {"entrypoint": ["sleep", mark]}, **quick, **more}
@@ -175,6 +186,8 @@ class RealWorld(World):
             apps["web"] = sleeper("", **self.web()) | {"command": command, "endpoints": endpoint(host=WEB_HOST)}
         db = self.database(self.image, self._change, is_broken=is_broken) | {"update": {"min_healthy_time": "0s"}}
         db.setdefault("command", {"entrypoint": ["sh", "-c", START.replace("fsync=off", "fsync=on")]})
+        if not has_standby:
+            del db["standby"]
         return deployment("shop", db=db, one=sleeper(SINGLETON, placement={"singleton": True}), **apps)
 
     def _connect(self, name: str) -> tuple[socket.socket, Callable[[], bool]]:
@@ -272,6 +285,8 @@ class RealWorld(World):
     async def find_roles(self) -> dict[str, str]:
         if self._is_drained:
             self._is_drained = None in [self.type("node", "undrain", name) for name in self.names]
+        if OUTVOTING in self._actions:
+            self._choose_side(await self.read_standby())
         if self._must_deploy:
             self._send()
         states = {one["state"] for one in self._get("nodes")}
@@ -300,6 +315,20 @@ class RealWorld(World):
 
     async def count_kept_copies(self) -> int:
         return sum(former.get("left_s") is None for volume in self._get("volumes") for former in volume["formers"])
+
+    def list_wrongly_replaced(self) -> list[str]:
+        if self._has_old_disk:
+            return []
+        return [name for name, machine in self.machines.items() if "replacing it" in machine.log.read_text()]
+
+    def _choose_side(self, standby: dict[str, Any]) -> None:
+        """Follow the advice for a database that gets no clients, because two machines have different data."""
+        advice = standby["fix"] if standby.get("is_database_behind") else ""
+        if command := re.match(r"to use that data: zlayer (.+?);", advice):
+            self.type(*command[1].split(), "--yes", timeout_s=180)
+        elif "to use the database's, deploy once without `standby`" in advice:
+            self.type("deploy", str(self._cluster.server.spec_file(self.file(has_standby=False))), timeout_s=120)
+            self._must_deploy = True
 
     def _send(self, *, is_broken: bool = False) -> None:
         """Deploy the file. After a failure or a mistake, the operator repeats that once the faults have ended."""
@@ -338,9 +367,11 @@ class RealWorld(World):
             self._disks[name].repair()
         self._off.add(name)
 
-    async def reboot(self, name: str) -> None:
+    async def reboot(self, name: str, firewall: str = "") -> None:
         before = set(self._cuts)
         await self.power_off(name)
+        if firewall:
+            self.machines[name].inside("nft", firewall)
         self._join(self._cuts - before)
         self._off.remove(name)
         self.machines[name].start(ready=False)
@@ -351,6 +382,28 @@ class RealWorld(World):
         for name in names:
             self._off.remove(name)
             self.machines[name].start(ready=False)
+
+    async def close_peer_port(self, name: str) -> None:
+        """Boot a server behind a firewall that lets clients of etcd through, but not its members."""
+        await self.reboot(name, _CLOSE_PEER_PORT)
+        self._closed.add(name)
+
+    async def outvote_with_snapshot(self, name: str, absent: str) -> None:
+        """Let a server from a snapshot form a majority with one that was off since then. The third stays off."""
+        (witness,) = {*self.names} - {name, absent}
+        copied_at = self.now()
+        await self.take_snapshot(name)
+        await self.power_off(absent)
+        await asyncio.sleep(LONG * self.limits.gone_s)
+        standby = await self.read_standby()
+        has_database = any(one["name"] == "shop/data" and one["node"] == name for one in self._get("volumes"))
+        for one in (name, witness):
+            await self.power_off(one)
+        if has_database and (standby["node"], standby["is_synchronous"]) != (witness, True):
+            self.erased |= {ack.row for ack in self.acks if ack.at > copied_at}
+        await self.restore_snapshot(name)
+        self.outvoted_at = self.now()
+        await self.boot(name, absent)
 
     async def freeze(self, name: str) -> None:
         machine = self.machines[name]
@@ -417,6 +470,7 @@ class RealWorld(World):
         script = 'find "$0" -mindepth 1 -delete; cp -a "$1"/. "$0"'
         machine = self.machines[name]
         machine.inside("sh", "-ec", script, str(machine.data), str(self._folder / f"{name}.snapshot"))
+        self._has_old_disk = True
 
     async def jump_clock(self, name: str, seconds_s: float) -> None:
         """Only the control process sees it: a machine's namespaces share the kernel's wall clock."""
@@ -471,6 +525,8 @@ class RealWorld(World):
         self._join(self._cuts)
         for disk in self._disks.values():
             disk.thaw()
+        while self._closed:
+            self.machines[self._closed.pop()].inside("nft", "delete table inet hoster")
         while self._broken:
             machine = self.machines[self._broken.pop()]
             machine.inside("sh", "-c", f"! cd {machine.data}/{CONTROL} || mv kept pg_control")

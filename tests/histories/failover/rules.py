@@ -9,7 +9,7 @@ from typing import Any
 
 from rig.data.row_client import Ack, longest_pause_s
 
-from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, SNAPSHOTS, WITH_TWO_MACHINES, History, Step
+from histories.failover.steps import DISK_FAULTS, LAYOUTS, LONG, OUTVOTING, SNAPSHOTS, WITH_TWO_MACHINES, History, Step
 from zlayer.config import NodeLimits, SchedulerLimits
 
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
@@ -18,7 +18,8 @@ UNNOTICED_S = 10.0  # a pause of this length is no interruption
 RESET_SEEN_S = 3.0  # until its next check, the leader cannot know that a user has removed the synchronous standby
 LOSSES = ("power_off", "isolate", "freeze")
 CUTS = ("cut_pair", "flap", "lose_private_network")
-FAULTS = (*LOSSES, *CUTS, *DISK_FAULTS, "reboot", "kill_control", "restart_control", "boot_snapshot")
+BOOTS = ("reboot", "boot_snapshot", "close_peer_port")
+FAULTS = (*LOSSES, *CUTS, *DISK_FAULTS, *BOOTS, "kill_control", "restart_control")
 UNREPORTED_S = 60.0  # for so long, clients may be unable to write without a problem in `zlayer status`
 REPLICATION_LAG_S = 2.0
 JUMP_S = 3600.0
@@ -54,6 +55,7 @@ class World(abc.ABC):
         self.thawed_at: list[float] = []
         self.snapshot_age_s = 20.0
         self.erased: set[int] = set()  # rows that a return to snapshots has taken from every disk
+        self.outvoted_at = 0.0  # when a server's snapshot began to form a majority
 
     def now(self) -> float:
         return asyncio.get_running_loop().time()
@@ -197,6 +199,10 @@ class World(abc.ABC):
     async def count_kept_copies(self) -> int:
         """Return the number of former copies that do not expire."""
 
+    def list_wrongly_replaced(self) -> list[str]:
+        """Return the servers that have replaced their copy of the store, although no disk is from a snapshot."""
+        return []
+
 
 @dataclasses.dataclass
 class Episode:
@@ -248,7 +254,7 @@ def check_one_at_a_time(world: World, episode: Episode) -> Iterator[str]:
 
 
 def check_rows(world: World, episode: Episode) -> Iterator[str]:
-    if not episode.lost or episode.has("restore", "reset_system"):
+    if not episode.lost or episode.has("restore", "reset_system", OUTVOTING):
         return
     if promises_no_loss(world, episode):
         yield f"acknowledged rows are lost: {len(episode.lost)}"
@@ -256,6 +262,24 @@ def check_rows(world: World, episode: Episode) -> Iterator[str]:
         yield "a loss of rows is not reported"
     if episode.after.kept_copies <= episode.kept_copies:
         yield "the copy with the lost rows expires"
+
+
+def check_outvoted_rows(world: World, episode: Episode) -> Iterator[str]:
+    """Rows that the majority has forgotten stay in a copy. They return to the database, unless that has served clients
+    before their machine was back."""
+    if not (episode.lost and episode.has(OUTVOTING)):
+        return
+    if episode.after.kept_copies <= episode.kept_copies:
+        yield f"no lasting copy has the rows that the database lacks: {len(episode.lost)}"
+    has_served = any(world.outvoted_at < ack.sent_at and ack.at < episode.step_ends[0] for ack in world.acks)
+    earlier = episode.lost & {ack.row for ack in world.acks if ack.sent_at < world.outvoted_at}
+    if earlier and world.is_synchronous and not has_served:
+        yield f"the database serves without rows whose machine has returned in time: {len(earlier)}"
+
+
+def check_members(world: World, _episode: Episode) -> Iterator[str]:
+    for name in world.list_wrongly_replaced():
+        yield f"a healthy server has given up its copy of the store: {name}"
 
 
 def check_healthy_pair(world: World, episode: Episode) -> Iterator[str]:
@@ -299,10 +323,10 @@ def check_deadlines(world: World, episode: Episode) -> Iterator[str]:
 
 def check_reasons(world: World, episode: Episode) -> Iterator[str]:
     step, has_moved = episode.steps[0], episode.after.roles["primary"] != episode.roles["primary"]
-    reasons = (*{*FAULTS} - {"restart_control"}, *SNAPSHOTS, "fill_disk", "drain", "break_database")
+    reasons = (*{*FAULTS} - {"restart_control"}, *SNAPSHOTS, OUTVOTING, "fill_disk", "drain", "break_database")
     if episode.has_failed_over and not episode.has(*reasons):
         yield "a failover has no reason"
-    if has_moved and not episode.has_failed_over and not episode.has("drain", "restore"):
+    if has_moved and not episode.has_failed_over and not episode.has("drain", "restore", OUTVOTING):
         yield "a failover is not reported"
     has_leader = world.servers > 1 or episode.roles["primary"] != "node-1"
     must_move = step[:3] == ("fill_disk", "primary", LONG) and episode.standby.get("is_synchronous") and has_leader
@@ -375,6 +399,8 @@ CHECKS = (
     check_healthy_pair,
     check_deadlines,
     check_rows,
+    check_outvoted_rows,
+    check_members,
     check_reasons,
     check_broken_disk,
     check_broken_database,
@@ -446,6 +472,7 @@ async def play(world: World, history: History, log: list[str]) -> None:
         await world.repair("")
         episode.after, missing = await settle(world)
         episode.lost, lost = missing - lost, missing
+        log.append(f"{world.now():.0f}: {len(episode.lost)} rows lost, {len(world.erased)} on no disk")
         for check in CHECKS:
             for violation in check(world, episode):
                 raise ViolationError(violation)

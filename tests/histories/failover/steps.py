@@ -30,7 +30,9 @@ DISK_FAULTS = ("hang_disk", "break_disk", "slow_disk")
 SNAPSHOTS = ("boot_snapshot", "boot_site_snapshot", "boot_all_snapshots")
 CLOCK_JUMPS = ("set_clock_ahead", "set_clock_back")
 BREAKAGES = (*DISK_FAULTS, *SNAPSHOTS, "boot_site_snapshot", "hang_all_disks", "flap", *CLOCK_JUMPS)
-WITH_TWO_MACHINES = ("cut_pair", "lose_private_network")
+# The second machine is off meanwhile, and forms a majority with the first. The third returns after the step's pause
+OUTVOTING = "outvote_with_snapshot"
+WITH_TWO_MACHINES = ("cut_pair", "lose_private_network", OUTVOTING)
 POOLS = ("fixed", "growing", "idle")
 WEB_SCALES = ("", "rps", "concurrency", "replicas")
 LONG = 1.5  # every deadline of fencing has passed
@@ -89,3 +91,14 @@ def make_history(seed: int, *, has_app: bool = True) -> History:
     if has_app and seed % 5 == 3:
         episodes += ((Step("break_database", pause=EXITING),),)
     return History((*LAYOUTS, "three servers")[seed % 4], seed % 3 != 2, episodes, app)
+
+
+def make_etcd_history(seed: int) -> History:
+    """Draw faults of the servers' etcd, which only real worlds have."""
+    chance = random.Random(seed)
+    closed = Step("close_peer_port", chance.choice(ROLES), round(chance.uniform(2.0, 3.0), 3))
+    absent = chance.choice(("primary", "primary", "standby", "spare"))
+    forgetful = chance.choice([role for role in ("primary", "standby", "spare") if role != absent])
+    pause = chance.choice((chance.uniform(0.3, 0.8), chance.uniform(LONG, 4.0)))
+    outvoted = Step(OUTVOTING, forgetful, round(pause, 3), absent)
+    return History("three servers", seed % 3 != 2, ((closed,), (outvoted,)), App(chance.choice(POOLS)))
