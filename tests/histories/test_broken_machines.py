@@ -11,6 +11,8 @@ from histories.failover.simulated import KEY, simulate
 from histories.failover.steps import BREAKAGES, LAYOUTS, History, Step
 from histories.test_failover import in_world, run
 from zlayer.data.standby.standby_records import Observations, StandbyRecords
+from zlayer.model.node import NodeCheck
+from zlayer.model.problems import REPLACED_COPY
 
 STANDBY = "zlayer.data.standby"
 
@@ -224,3 +226,38 @@ async def test_a_standby_that_is_given_up_is_no_longer_synchronous(world, roles)
     assert stored.value.is_synchronous
     step = StandbyRecords(world.server.standbys._parts, KEY, "shop", spec, 1, stored, Observations())
     assert not (await step._change(build="")).is_synchronous
+
+
+@in_world("three servers")
+async def test_a_new_standby_that_cannot_log_in_is_built_again(world, roles) -> None:
+    """A state from a snapshot lacks the last build, which has changed the standby's password."""
+    copy_primary = world._copy_primary
+
+    def copy_and_refuse(*arguments) -> bool:
+        if is_copied := copy_primary(*arguments):
+            ((_, _, database),) = world.list_databases()
+            database.refuses_standby, world._copy_primary = True, copy_primary
+        return is_copied
+
+    world._copy_primary = copy_and_refuse
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(150)
+    assert (await world.read_standby())["state"] == "building"
+    await world.repair("")
+    assert (await settle(world, 180))[1] == set()
+
+
+@in_world("three servers")
+async def test_the_former_database_of_an_outvoted_server_does_not_expire(world, roles) -> None:
+    """`StandbyRecord.is_synchronous` and the mark of the log may be from a snapshot."""
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(120)
+    await world.repair("")
+    assert (await settle(world))[0].kept_copies == 0
+    stats = world.cache.find(world.tables.stats, roles["primary"]).value
+    outvoted = msgspec.structs.replace(stats, checks=(NodeCheck(REPLACED_COPY, "its copy differed"),))
+    await world.tables.stats.put(roles["primary"], outvoted)
+    await asyncio.sleep(30)
+    await world.tables.stats.put(roles["primary"], stats)  # the operator has ended that warning
+    await asyncio.sleep(30)
+    assert await world.count_kept_copies() == 1

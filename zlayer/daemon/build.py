@@ -60,6 +60,7 @@ from zlayer.model.election import LeaderRecord
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ServerImage
 from zlayer.model.node import NodeRecord
+from zlayer.model.problems import REPLACED_COPY
 from zlayer.node.agent import TargetImages
 from zlayer.node.agent.health.first_request import ask_site
 from zlayer.node.images import Credential, PullSecrets, check_secret
@@ -328,7 +329,7 @@ def server_view(server: Server) -> NodeView:
     if server.member is not None and server.member.problem:
         view.checks["own copy"] = server.member.problem
     if server.member is not None and server.member.lost_changes:
-        view.checks["replaced copy"] = server.member.lost_changes
+        view.checks[REPLACED_COPY] = server.member.lost_changes
     registered = None  # the status must work before the cache has read the store
     if cache.revision > 0:
         registered = cache.snapshot(server.tables.nodes, partial=True).get((node.record.id,))

@@ -12,6 +12,7 @@ ERROR_CHECKS = frozenset(
 )
 VISITORS = "visitors"  # name of the check by which a node reports that it fails `/.zlayer/ready`
 DOWNTIME = "downtime"  # name of the check by which a node reports that it was off; also the kind of that problem
+REPLACED_COPY = "replaced copy"  # name of the check by which a server reports changes that the others may lack
 
 
 class ProblemView(msgspec.Struct, frozen=True, kw_only=True):

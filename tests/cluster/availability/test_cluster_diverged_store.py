@@ -14,13 +14,6 @@ from zlayer.model.cluster import PEER_PORT
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 STALLED_S = 60  # longer than a server waits for an etcd that does not follow
-CLOSE_PEER_PORT = f"""
-add table inet hoster
-add chain inet hoster input {{ type filter hook input priority -5; }}
-add chain inet hoster output {{ type filter hook output priority -5; }}
-add rule inet hoster input tcp dport {PEER_PORT} drop
-add rule inet hoster output tcp dport {PEER_PORT} drop
-"""
 
 
 def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_diverged() -> None:
@@ -91,16 +84,43 @@ def test_the_old_database_gets_no_clients_after_the_servers_have_forgotten_a_fai
         server.wait(lambda: warning not in read_status(server), "the end of the warning", 60)
 
 
+@pytest.mark.long
+def test_the_newer_data_stays_after_a_standby_from_a_snapshot_has_taken_over() -> None:
+    with real_world(History("three servers", True, ())) as world:
+        roles = asyncio.run(settle(world))[0].roles
+        former, old, third = roles["primary"], roles["standby"], roles["spare"]
+        server = world.machines[old]
+        asyncio.run(world.power_off(third))
+        server.wait(lambda: server.cluster_status()["may_fail"] == 0, "a majority", 60)
+        asyncio.run(world.take_snapshot(old))
+        before = len(world.acks)
+        server.wait(lambda: len(world.acks) > before + 20, "further rows", 60)
+        server.wait(lambda: world.type("secret", "set", "last", piped="1") is not None, "a write", 60)
+        for name in (old, former):
+            asyncio.run(world.power_off(name))
+        asyncio.run(world.restore_snapshot(old))
+        asyncio.run(world.boot(old, third))
+        server.wait(lambda: asyncio.run(world.read_standby()).get("failover"), "the failover", 60)
+        asyncio.run(world.repair(""))
+        warning = f"{former} has a former copy of volume shop/data, which may have commits"
+        server.wait(lambda: warning in read_status(server), "the warning", 60)
+        episode, lacking = asyncio.run(settle(world, 180))
+        assert (episode.kept_copies, bool(lacking)) == (1, True)
+
+        volume = next(one for one in server.json("volume", "ls") if one["name"] == "shop/data")
+        (kept,) = (one["id"] for one in volume["formers"] if one.get("left_s") is None)
+        server.zlayer("volume", "move", "shop/data", former, "--former", kept, "--yes", timeout_s=180)
+        assert lacking.isdisjoint(asyncio.run(settle(world, 180))[1])
+
+
 def test_a_healthy_member_behind_a_closed_port_keeps_its_data_and_its_vote() -> None:
     with real_world(History("three servers", True, ())) as world:
         roles = asyncio.run(settle(world))[0].roles
         server, closed = world.machines[roles["primary"]], world.machines[roles["spare"]]
-        asyncio.run(world.power_off(closed.name))
-        closed.inside("nft", CLOSE_PEER_PORT)
-        asyncio.run(world.repair(""))
+        asyncio.run(world.close_peer_port(closed.name))
         server.wait(lambda: f":{PEER_PORT}, so open that TCP port" in read_status(server), "the port's name", 90)
         time.sleep(STALLED_S)
-        assert "replacing it" not in closed.log.read_text()
-        closed.inside("nft", "delete table inet hoster")
+        assert world.list_wrongly_replaced() == []
+        asyncio.run(world.repair(""))
         server.wait(lambda: server.cluster_status()["may_fail"] == 1, "three voters", 60)
-        assert "replacing it" not in closed.log.read_text()
+        assert world.list_wrongly_replaced() == []

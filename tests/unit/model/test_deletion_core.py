@@ -51,7 +51,12 @@ HAS_DATA, AT_HOME, RELEASED = (
     {"home": VolumeRecord(node="n1")},
     {"home": VolumeRecord(node=None)},
 )
+TAKEN_OVER, OUTVOTED = {"why": "a takeover"}, {"is_outvoted": True}
 CASES = {
+    "servers with an old state have taken over": (PENDING | TAKEN_OVER, OUTVOTED, "keep"),
+    "the copy of such a takeover is old": (OLD | TAKEN_OVER, OUTVOTED | HAS_DATA, "keep"),
+    "an operator removes that copy": (ORDERED | TAKEN_OVER, OUTVOTED | HAS_DATA, "drop"),
+    "a move has left a copy on that server": (OLD, OUTVOTED | HAS_DATA, "order"),
     "its node was removed": (PENDING, {"node": "removed"}, "forget"),
     "its node is silent": (ORDERED, {"node": "silent"}, "wait"),
     "it becomes the volume": (OLD | {"is_returning": True}, {"node": "removed"}, "wait"),

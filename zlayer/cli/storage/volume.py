@@ -219,7 +219,8 @@ def move(name: str, node: str | None, cancel: bool, from_standby: bool, former: 
     """Move a volume to NODE, with the services that use it.
 
     The data is copied while the services run. Then they stop for some seconds, the rest is copied, and they start on
-    NODE. If anything fails before that, they start again on the former node. The former copy is kept for 7 days.
+    NODE. If anything fails before that, they start again on the former node. The former copy is kept for 7 days;
+    one that may have commits which its database lacks stays until you delete it.
 
     With --from-standby, the services start from the last regular copy (`standby: {every: 15m}`). Changes since then are
     lost, so the command shows the copy's age and asks. With --former, they start from a former copy, and the present

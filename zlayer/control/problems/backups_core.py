@@ -14,6 +14,7 @@ from zlayer.model.storage.data import CLUSTER_REPOSITORY
 from zlayer.model.storage.former_data import (
     MAY_BE_NEWER,
     OLD_DATABASE,
+    OUTVOTED,
     REJOINED,
     STRAY_STANDBY,
     TAKEOVER_LEFT,
@@ -39,6 +40,11 @@ _GIVEN_UP = {
     TAKEOVER_LEFT: (
         "which may have commits that the database lacks",
         "the standby was not synchronous when it took over",
+        "those commits",
+    ),
+    OUTVOTED: (
+        "which may have commits that the database lacks",
+        "the standby took over while the servers lacked changes of this node, so it may have been behind",
         "those commits",
     ),
     OLD_DATABASE: (

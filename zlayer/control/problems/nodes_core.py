@@ -13,7 +13,7 @@ from zlayer.model.diagnosis.problem_kinds import BROKEN
 from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.machine import OTHER_FILES, MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats
-from zlayer.model.problems import DOWNTIME, ERROR_CHECKS, VISITORS
+from zlayer.model.problems import DOWNTIME, ERROR_CHECKS, REPLACED_COPY, VISITORS
 
 DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
@@ -26,7 +26,7 @@ _CHECK_SUMMARIES = {
     "arrival": "{node} does not reach the other nodes yet",
     "later backups": "there are later backups than the state that {node} was restored from",
     "own copy": "{node} has a problem with its copy of the cluster's state",
-    "replaced copy": "the cluster's state may lack changes that only {node} had",
+    REPLACED_COPY: "the cluster's state may lack changes that only {node} had",
     "servers' authority": "{node} has a problem with the servers' certificate authority",
     "store writes": "{node} cannot write to its store",
     VISITORS: "{node} answers /.zlayer/ready with 503, so load balancers avoid it",

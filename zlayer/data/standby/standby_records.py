@@ -51,6 +51,7 @@ class Observations(msgspec.Struct, kw_only=True):
     faulty_since: float | None = None  # the database's machine cannot run it
     misplaced_since: float | None = None  # the store needs the standby's node
     empty_since: float | None = None  # the standby's folder is missing
+    unconnected_since: float | None = None  # the standby answers, but neither replays nor connects
     replay_stall: Stall | None = None
     follow_at: dict[int, int] = {}  # by revision: a position of the primary after its start with that revision
     promoted_at: float | None = None

@@ -208,7 +208,9 @@ class Upkeep(StandbyRecords):
         try:
             replay = read_replay(await self._run(standby, inspect_command()))
         except HostError as exc:
+            self._memory.unconnected_since = None
             return f"it accepts no connection: {exc.why}"
+        self._note_connection(replay, replication)
         uncopied = ""
         if replay.settings != replication.settings:
             try:
@@ -241,6 +243,13 @@ class Upkeep(StandbyRecords):
             fix=uncopied and "let PostgreSQL read all configuration files in its folder, and keep them below 700 kB",
         )
         return ""
+
+    def _note_connection(self, replay: Replay, replication: Replication) -> None:
+        """Remember since when the standby should have connected. It first replays the log that it already has."""
+        memory = self._memory
+        is_replaying = memory.replay_stall is None or memory.replay_stall.flushed != replay.replayed
+        is_working = is_replaying or replication.is_streaming or replication.is_catching_up
+        memory.unconnected_since = None if is_working else memory.unconnected_since or self._now()
 
     def _find_replay_problem(self, replay: Replay) -> str:
         stall = self._memory.replay_stall
@@ -287,7 +296,10 @@ class Upkeep(StandbyRecords):
         started_at = status.started_at if status is not None and is_running and not copy.allocation.failures else None
         since = max(record.since, started_at or 0.0, primary.started_at or 0.0)
         is_stuck = (is_running or copy.allocation.failures > 1) and not replication.is_catching_up
-        if record.state == "building":  # it may replay for long until it accepts connections
+        unconnected_s = self._now() - max(since, self._memory.unconnected_since or self._now())
+        if record.state == "building" and unconnected_s > RECONNECT_S:  # a new build sets the login again
+            await self._build_again("it cannot connect to the database")
+        elif record.state == "building":  # it may replay for long until it accepts connections
             is_late = self._now() > since + REPLAY_S and not replication.is_catching_up
             await self._change(node=copy.allocation.node, problem=problem * is_late, fix=self._logs * is_late)
         elif record.state == "interrupted" and is_stuck and self._now() > since + RECONNECT_S:

@@ -7,7 +7,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.node_calls import measure_volume
-from zlayer.data.volumes.former_copies_core import Step, Surroundings, clearing_step, next_step
+from zlayer.data.volumes.former_copies_core import Step, Surroundings, clearing_step, is_presumed_complete, next_step
 from zlayer.errors import NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
@@ -15,15 +15,17 @@ from zlayer.link.work import (
     ShiftFormer,
 )
 from zlayer.model.ids import NodeId
+from zlayer.model.problems import REPLACED_COPY
 from zlayer.model.records import Decision
 from zlayer.model.storage.deletion_core import Original
-from zlayer.model.storage.former_data import MAY_BE_NEWER, OTHER_BRANCH, FormerRecord, FormerStep, rank_stray
+from zlayer.model.storage.former_data import MAY_BE_NEWER, OTHER_BRANCH, OUTVOTED, FormerRecord, FormerStep, rank_stray
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Operation, Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
 COUNT_S = 600.0  # the running time is recorded in steps of this length
+WATCHED_S = 2 * COUNT_S  # after its node's return, which may soon report that the takeover relied on an old state
 
 
 async def read_original(cache: WatchCache, tables: Tables, nodes: Nodes, volume: VolumeKey) -> Original:
@@ -105,6 +107,7 @@ class FormerCopies:
             try:
                 if stored is not None:
                     await self._tidy_up(stored, passed_s)
+                    is_waiting |= self._is_watched(stored.value)
             except ZlayerError as exc:
                 log.warning("former copy not handled", extra={"former": "/".join(key), "why": str(exc)})
                 is_waiting = True
@@ -118,22 +121,29 @@ class FormerCopies:
             step = next_step(former, self._observe(former, original))
         await self._do(step, stored, passed_s)
 
+    def _is_watched(self, former: FormerRecord) -> bool:
+        reports = (former.node,) in self._cache.snapshot(self._tables.stats)
+        return reports and is_presumed_complete(former) and former.kept_s < WATCHED_S
+
     def _observe(self, former: FormerRecord, original: Original | None = None) -> Surroundings:
         cache, tables, node = self._cache, self._tables, (former.node,)
-        is_known, reports = node in cache.snapshot(tables.nodes), node in cache.snapshot(tables.stats)
+        is_known, stats = node in cache.snapshot(tables.nodes), cache.find(tables.stats, *node).value
         formers = (stored.value for stored in self._records() if stored.key != former.key)
         standby = cache.snapshot(tables.volumes).get(former.standby or ())
         return Surroundings(
-            node="removed" if not is_known else "reports" if reports else "silent",
+            node="removed" if not is_known else "silent" if stats is None else "reports",
             home=cache.find(tables.volumes, *former.volume).value,
             others=[other for other in formers if (other.volume, other.node) == (former.volume, former.node)],
             has_standby=standby is not None and standby.value.node == former.node,
             original=original,
+            is_outvoted=stats is not None and any(check.name == REPLACED_COPY for check in stats.checks),
         )
 
     async def _do(self, step: Step, stored: Record[FormerRecord], passed_s: float = 0.0) -> None:
         former, replace = stored.value, msgspec.structs.replace
         match step:
+            case "keep":
+                await self._write(stored, replace(former, why=OUTVOTED, is_only_copy=True))
             case "put aside":
                 await self._put_aside(stored)
             case "follow standby":

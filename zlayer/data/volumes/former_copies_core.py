@@ -6,11 +6,12 @@ from typing import Literal
 import msgspec
 
 from zlayer.model.storage.deletion_core import DataCopy, Original, decide_deletion
-from zlayer.model.storage.former_data import FormerRecord
+from zlayer.model.storage.former_data import TAKEOVER_LEFT, FormerRecord
 from zlayer.model.storage.volumes import VolumeRecord
 
 Step = Literal[
     "wait",
+    "keep",  # it may have commits that the database lacks, so it no longer expires
     "put aside",  # its node renames the folder
     "follow standby",  # its node puts aside what the removal of a standby has left
     "count",  # the leader's running time is added to its age
@@ -30,6 +31,12 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     others: Sequence[FormerRecord] = ()  # the other former copies of the volume on that node
     has_standby: bool = False  # the volume `FormerRecord.standby` is still on that node
     original: Original | None = None  # None: the volume's node was not asked
+    is_outvoted: bool = False  # that node is a server, and had changes of the store that the majority lacks
+
+
+def is_presumed_complete(former: FormerRecord) -> bool:
+    """Return whether the copy expires, because the records said that a synchronous standby had all its commits."""
+    return former.why == TAKEOVER_LEFT and not (former.is_only_copy or former.is_ordered)
 
 
 def next_step(former: FormerRecord, seen: Surroundings) -> Step:
@@ -38,6 +45,8 @@ def next_step(former: FormerRecord, seen: Surroundings) -> Step:
         return "wait"
     if seen.node == "removed":
         return "forget"
+    if seen.is_outvoted and is_presumed_complete(former):
+        return "keep"
     if not former.pending:
         return _deleting_step(former, seen)
     # The next replica of a released volume may be placed on this node, and then continues with the data

@@ -17,6 +17,7 @@ STRAY_FORMER = "a change that the restored state lacks"
 MAY_BE_NEWER = (STRAY, STRAY_STANDBY, STRAY_FORMER)  # of several copies, the one with the first reason is the newest
 REJOINED = "its node joined again"  # this state has given the data up, and forgot it when the node was removed
 TAKEOVER_LEFT = "a takeover"  # with `is_only_copy`, it may have acknowledged commits that the standby lacked
+OUTVOTED = "a takeover by servers with an old state"  # which could not know that the standby lacked commits
 OLD_DATABASE = "the return of newer data"  # it lacked commits, but may have some of its own
 OTHER_BRANCH = "a restore of another branch"  # the same of a folder that a rehearsal or a replaced server has left
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
