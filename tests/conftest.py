@@ -45,8 +45,6 @@ def pytest_collection() -> None:
 def pytest_collection_finish() -> None:
     """Prepare the decoders before the tests, because parts of a node run threads in this process."""
     prepare_decoders()
-    gc.collect()
-    gc.freeze()  # later collections need not visit the modules and tests
     gc.enable()
 
 
