@@ -5,11 +5,12 @@ import asyncio
 import pytest
 
 from histories.simulated import method_of, simulate
-from histories.simulated_nodes import Replica
+from histories.simulated_nodes import Node, Replica
 from histories.simulated_server import STANDBY
 from histories.steps import Step, make_history, shrink
 from zlayer.data.databases.seed_making import SeedMaking
 from zlayer.data.previews import Previews
+from zlayer.errors import HostError
 from zlayer.model.storage.moments_core import find_covering
 
 STREAMING, COPIED = Step("deploy", "streaming"), Step("deploy", "copied")
@@ -236,3 +237,19 @@ def test_other_restores_do_not_hasten_the_attempts_to_remove_a_copy_on_a_lost_no
 def test_the_copy_of_a_running_proof_does_not_count_as_a_place_of_the_rows() -> None:
     steps = (PLAIN, Step("moment", "", 45.0), Step("restore --at", "", 17.0), Step("node lost", "home", 45.0))
     assert simulate(steps, "files")[0] == ""
+
+
+def test_the_removal_of_a_failed_moves_copy_is_soon_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The programs of an interrupted pass may still write into the copy."""
+    finish, tried_at = Node._finish, []
+
+    def fail_at_first(node: Node, volume, step: str, standby) -> None:
+        if step == "drop copy":
+            tried_at.append(asyncio.get_running_loop().time())
+        if step == "adopt" or (step == "drop copy" and tried_at[-1] < tried_at[0] + 3):
+            raise HostError("the disk reports an error", why="Directory not empty")
+        finish(node, volume, step, standby)
+
+    monkeypatch.setattr(Node, "_finish", fail_at_first)
+    assert simulate((PLAIN, Step("move", "other", 150.0)))[0] == ""
+    assert 3 <= tried_at[-1] - tried_at[0] < 30

@@ -57,6 +57,7 @@ WAIT_S = 600.0  # time for a service to start
 TIDY_S = 600.0  # pause between two checks of the former copies
 MAX_UNREACHABLE = 24  # tries in two minutes
 RETRY_S = 5.0
+ENDING_S = 60.0  # after a move has ended, the programs of its last pass may still write into the copy
 HOLD_S = 30.0  # how long a request waits for the service
 PAUSE_S = 1.0  # after a failure of the store
 UNEXPECTED = "an unexpected error; the log of the leader says more"
@@ -181,7 +182,12 @@ class VolumeMoves:
                         running[key].add_done_callback(lambda _: self._changed.notify())
                     elif record.value.is_cancelled and not running[key].cancelling():
                         running[key].cancel()
-                await self._changed.wait(timeout_s=TIDY_S)
+                await self._changed.wait(timeout_s=RETRY_S if self._has_recent_copy() else TIDY_S)
+
+    def _has_recent_copy(self) -> bool:
+        """Return whether a move has just ended, and its copy could not be removed yet."""
+        moves, since = (stored.value for stored in self._records().values()), self._clock.now() - ENDING_S
+        return any(move.has_ended and move.has_copy and move.ended_at > since for move in moves)
 
     async def _keep_formers(self) -> None:
         while True:
