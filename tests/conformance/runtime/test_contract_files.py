@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import os
 from pathlib import Path
 
@@ -115,6 +116,7 @@ async def test_a_copy_that_nobody_reads_holds_nothing_open(runtime, container):
     def descriptors() -> list[Path]:
         return sorted(Path("/proc/self/fd").iterdir())
 
+    gc.collect()  # the garbage of earlier tests may have descriptors
     before = descriptors()
     pieces = await runtime.read_files(container, "/tmp")
     assert len(descriptors()) > len(before)
