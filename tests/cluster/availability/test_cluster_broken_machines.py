@@ -59,6 +59,7 @@ def test_a_node_without_its_private_network_is_ready_only_if_it_can_serve_a_site
         worker.wait(lambda: worker.try_get("/.zlayer/ready") == worker.try_get("/") == 200, "its return", 90)
 
 
+@pytest.mark.long
 def test_visitors_avoid_the_only_server_while_its_disk_hangs(tmp_path: Path) -> None:
     with cluster_of(2) as cluster:
         server, worker = cluster.machines
@@ -87,6 +88,7 @@ def test_a_deploy_ends_although_a_hung_disk_keeps_a_replica_from_stopping(tmp_pa
             assert server.try_get("/") == 200
 
 
+@pytest.mark.long
 def test_a_hung_disk_of_the_leader_of_etcd_loses_no_other_node() -> None:
     with real_world(History("three servers", True, ((Step("hang_disk"),),)), NodeLimits()) as world:
         asyncio.run(settle(world))

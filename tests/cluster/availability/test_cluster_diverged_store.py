@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 STALLED_S = 60  # longer than a server waits for an etcd that does not follow
 
 
+@pytest.mark.long
 def test_the_app_recovers_with_all_rows_after_the_members_of_the_store_have_diverged() -> None:
     with real_world(History("three servers", True, ())) as world:
         asyncio.run(settle(world))

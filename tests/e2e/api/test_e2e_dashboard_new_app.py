@@ -53,6 +53,8 @@ def fetch(node: Instance, host: str) -> str:
     return node.inside("curl", "-sk", "--noproxy", "*", "--connect-to", "::127.0.0.1:443", f"https://{host}/")
 
 
+@pytest.mark.long
+@pytest.mark.release
 async def test_a_repository_is_added_on_the_first_page_and_its_push_goes_live(node: Instance, tmp_path: Path) -> None:
     with ssh_host(tmp_path / "host", node.space) as host, linked(node) as link:
         site = host.create("docs")

@@ -129,6 +129,7 @@ def read_script(server: AppServer, host: str) -> str:
     return server.curl(f"https://{host}{path}")
 
 
+@pytest.mark.long
 def test_a_node_builds_a_vite_site_with_its_public_variable(server: AppServer, tmp_path: Path) -> None:
     folder = write_app(tmp_path / "site", VITE | PRIVATE | {".env": f"{DOTENV}VITE_API=https://api.example.com\n"})
     server.type(folder, "node", "label", server.node.name, "builder=yes")

@@ -60,7 +60,8 @@ class ShippedApp:
         assert json.loads(self.server.curl(self.url)) == expected
 
 
-@pytest.mark.parametrize("number", [0, *(pytest.param(number, marks=pytest.mark.long) for number in range(1, 12))])
+@pytest.mark.long
+@pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.release), *range(1, 12)])
 def test_each_file_survives_or_ship_stops_and_its_advice_works(server: AppServer, tmp_path: Path, number: int) -> None:
     stores = draw_stores(random.Random(f"{choose_seed()}-{number}"), 4 if number == 0 else 1 + number % 3)
     app = ShippedApp(server, tmp_path / f"drawn{number}", stores)
@@ -105,6 +106,7 @@ def test_a_first_ship_keeps_a_database_and_a_terminal_is_offered_the_rest(server
     server.type(app.folder, "down", "offered")
 
 
+@pytest.mark.long
 def test_a_terminal_is_asked_before_files_are_deleted(server: AppServer, tmp_path: Path) -> None:
     app = ShippedApp(server, tmp_path / "asked", [Store("json", "guests.json")])
     app.add_record()
@@ -119,6 +121,8 @@ def test_a_terminal_is_asked_before_files_are_deleted(server: AppServer, tmp_pat
     server.type(app.folder, "down", "asked")
 
 
+@pytest.mark.long
+@pytest.mark.release
 def test_a_fresh_checkout_keeps_the_database_of_the_first_ship_or_stops(server: AppServer, tmp_path: Path) -> None:
     stores = [Store("wal", "notes.db")]
     app = ShippedApp(server, tmp_path / "first/fresh", stores)
@@ -199,6 +203,7 @@ def write_server(folder: Path, code: str) -> Path:
 SERVE = 'require("node:http").createServer((_, response) => response.end("hello"))'
 
 
+@pytest.mark.long
 def test_an_app_on_loopback_stops_the_first_ship_at_a_terminal(server: AppServer, tmp_path: Path) -> None:
     folder = write_server(tmp_path / "local", f'{SERVE}.listen(process.env.PORT, "127.0.0.1");')
     assert "listen on 0.0.0.0" in server.type_at_terminal(
@@ -273,6 +278,7 @@ def test_the_bundle_of_a_server_is_not_published_as_a_site(server: AppServer, tm
     assert not (folder / "zlayer.yaml").exists()
 
 
+@pytest.mark.long
 def test_a_script_of_a_server_is_published_only_on_purpose(server: AppServer, tmp_path: Path) -> None:
     build = "mkdir -p dist && cp -r pages/* dist"
     files = {".nvmrc": "22\n", "package.json": package("vite=file:bundler", scripts={"build": build})}

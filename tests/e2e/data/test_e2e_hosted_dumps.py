@@ -184,6 +184,7 @@ def test_a_load_keeps_other_commits_and_gives_working_views_and_policies(node: I
     assert db.ask("select rolname from pg_roles where rolname !~ '^pg_' order by 1", "-At") == "postgres\nweb"
 
 
+@pytest.mark.long
 def test_the_advice_skips_a_role_for_staff_and_restores_a_membership(node: Instance, tmp_path: Path) -> None:
     db = start_debians(node, tmp_path)
     db.ask("create role web login; create role office login")

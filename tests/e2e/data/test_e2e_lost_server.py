@@ -175,6 +175,8 @@ def test_restoring_everything_warns_of_a_target_that_cannot_be_read(node: Instan
     assert (node.data / "volumes/shop/data/orders").read_text() == "7"
 
 
+@pytest.mark.long
+@pytest.mark.release
 def test_each_volume_of_an_app_is_filled_once_with_its_newest_backup(node: Instance) -> None:
     def mount(*names: str, **more: object) -> list[dict[str, object]]:
         return [{"name": name, "target": f"/{name}", **more} for name in names]

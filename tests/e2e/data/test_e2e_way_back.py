@@ -134,6 +134,7 @@ def test_a_continuous_backup_gives_the_moment_before_the_job_without_the_field(n
     assert sql(node, "select count(*) from information_schema.columns where column_name = 'note'") == "0"
 
 
+@pytest.mark.long
 def test_the_way_back_of_a_service_with_its_own_data_works_with_disposable(node: Instance, layout: Path) -> None:
     script = f"""\
 [ $VARIANT = 1 ] || mv /data/rows /data/converted
