@@ -6,7 +6,6 @@ import os
 import random
 import signal
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -22,7 +21,6 @@ from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
 from zlayer.model.storage.volume_moves import ENDED
-from zlayer.model.storage.volumes import CLAIM_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
@@ -207,15 +205,16 @@ def test_one_replica_moves_with_its_own_volume(cluster: Cluster) -> None:
 @pytest.mark.parametrize("rounds", [pytest.param(10, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_whatever_is_killed_no_row_is_lost(cluster: Cluster, rounds: int, request: pytest.FixtureRequest) -> None:
     chance = random.Random(rounds)
-    server, victim = cluster.server, ""
+    server = cluster.server
     sql(cluster, "create table filler as select md5(random()::text) from generate_series(1, 2000000)")  # 130 MB
     for number in range(rounds):
         here, there = nodes_of(cluster.server, "node-1", "node-2")
         writer = Writer(cluster)
         request.addfinalizer(writer.stop)
+        begun = time.time()
+        client = server.spawn("volume", "move", "shop/data", there)
         moment = chance.choice(["copying", "switching", "starting"])
-        start = partial(start_move, cluster, there, moment, may_be_claimed=victim == "server")
-        client = server.wait(start, "the end of the killed server's claim", CLAIM_S)
+        server.wait(partial(has_reached, cluster, moment, begun), "the move to start", 60)
         time.sleep(chance.choice([0, chance.uniform(0, 1.5)]))
         victim = ("client", "server", "worker", "copy")[number % 4]
         kill(cluster, victim, client)
@@ -262,22 +261,6 @@ def moves(cluster: Cluster) -> list[dict[str, Any]]:
     """Return what the API lists."""
     listed: list[dict[str, Any]] = json.loads(cluster.server.api("GET", "/api/v1/volumes/moves").body)
     return listed
-
-
-def start_move(cluster: Cluster, node: str, state: str, *, may_be_claimed: bool) -> subprocess.Popen[bytes] | None:
-    """Return the client once its move has reached the state. None: the claim of a killed server refuses it, as
-    docs/known-issues.md says."""
-    begun = time.time()
-    with tempfile.TemporaryFile() as errors:
-        client = cluster.server.spawn("volume", "move", "shop/data", node, stderr=errors.fileno())
-        cluster.server.wait(lambda: client.poll() or has_reached(cluster, state, begun), "the move to start", 60)
-        if has_reached(cluster, "copying", begun):
-            return client
-        errors.seek(0)
-        refusal = errors.read().decode()
-    assert may_be_claimed, refusal
-    assert "is being moved to" in refusal
-    return None
 
 
 def has_reached(cluster: Cluster, state: str, since: float) -> bool:
