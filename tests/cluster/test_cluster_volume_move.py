@@ -25,6 +25,11 @@ from zlayer.model.storage.volume_moves import ENDED
 pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
 COPIES = ("tar", "zstd", "find")  # programs that copy a volume
+ENDS_CLAIMS_LATE = """
+import asyncio
+from zlayer.store import VolumeClaims
+VolumeClaims._drop = lambda *_: asyncio.sleep(3600)
+"""
 
 
 class Writer:
@@ -251,6 +256,25 @@ def test_the_next_leader_continues_a_move() -> None:
             second.kill_server()
             first.wait(lambda: leader_of(first) == first.name, "the first server to lead again", 60)
             second.start()
+
+
+@pytest.mark.long
+def test_a_server_that_is_killed_as_it_accepts_a_move_refuses_no_later_one() -> None:
+    with cluster_of(3) as made:
+        for machine in made.machines:
+            machine.preparation = ENDS_CLAIMS_LATE
+        made.start_servers(3)
+        made.server.deploy(deployment("shop", web=script("exec sleep 1000", {"name": "data", "target": "/data"})))
+        follower = next(machine for machine in reversed(made.machines) if machine.name != leader_of(machine))
+        here, there = nodes_of(follower, "node-1", "node-2")
+        client = follower.spawn("volume", "move", "shop/data", there)
+        made.server.wait(lambda: [move["state"] for move in moves(made)] == ["done"], "the move to end", 60)
+        client.kill()
+        client.wait(10)
+        follower.kill_server()
+        follower.preparation = ""
+        follower.start()
+        assert f"shop/data moved to {here}" in follower.zlayer("volume", "move", "shop/data", here).stdout
 
 
 def leader_of(machine: Machine) -> str:

@@ -202,6 +202,7 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
                 "sleepers elsewhere": server.cluster_link.sleepers.turn,
                 "authority": server.enrolling.follow_authority,
                 "settings": partial(node.reloading.turn, node.config, effects),
+                "claims of volumes": server.data.volumes.claims.watch,
                 "last backup": server.data.state_backups.check_last,
                 "address checks": AddressChecks(
                     server.tables, server.cache, node.clock, node.record.id, node.config

@@ -49,6 +49,7 @@ from zlayer.data.volumes.volumes import Volumes
 from zlayer.link import Nodes
 from zlayer.link.work import CheckTarget
 from zlayer.model.deployment import Deployment
+from zlayer.model.ids import NodeId
 from zlayer.model.security.sealed import Sealer
 from zlayer.node.agent import TargetImages
 from zlayer.store import Store, Tables, WatchCache
@@ -156,7 +157,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
 def build_data(tables: Tables, admission: Admission, state_backups: Backups, parts: DataParts) -> Data:
     """Create all operations on data. Does no I/O."""
     cache, clock, nodes = parts.cache, parts.wall_clock, parts.nodes
-    volumes, moves, standbys = _build_volumes(tables, admission, parts)
+    volumes, moves, standbys = _build_volumes(tables, admission, parts, nodes.own)
     targets = DataTargets(
         tables,
         cache,
@@ -229,9 +230,11 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
     )
 
 
-def _build_volumes(tables: Tables, admission: Admission, parts: DataParts) -> tuple[Volumes, VolumeMoves, Standbys]:
+def _build_volumes(
+    tables: Tables, admission: Admission, parts: DataParts, server: NodeId = NodeId("")
+) -> tuple[Volumes, VolumeMoves, Standbys]:
     state = (tables, parts.cache, parts.clock, parts.config)
-    volumes = Volumes(*state)
+    volumes = Volumes(*state, server)
     standby_parts = StandbyParts(
         tables=tables,
         cache=parts.cache,

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 
 import msgspec
@@ -26,6 +26,7 @@ from zlayer.store.tables import Tables
 log = logging.getLogger(__name__)
 
 _MAX_TRIES = 5
+_WATCH_S = 600.0
 _current: ContextVar[str] = ContextVar("claim", default="")
 
 
@@ -95,12 +96,18 @@ class VolumeClaims:
     """Claims volumes for the operations of one process."""
 
     def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, server: NodeId = NodeId("")) -> None:
-        """`server`: this server, if it ends its claims after a restart by `drop_abandoned`."""
+        """`server`: this server, if it ends its claims after a restart by `watch` or `drop_abandoned`."""
         self._tables = tables
         self._cache = cache
         self._clock = clock
         self._server = server
         self._held: set[str] = set()
+
+    def share(self, clock: Clock, server: NodeId) -> "VolumeClaims":
+        """Return another object for this process. Neither takes the other's claims for abandoned."""
+        shared = VolumeClaims(self._tables, self._cache, clock, server)
+        shared._held = self._held
+        return shared
 
     @contextlib.asynccontextmanager
     async def hold(self, keys: Sequence[VolumeKey], activity: str) -> AsyncIterator[None]:
@@ -134,10 +141,21 @@ class VolumeClaims:
 
     async def drop_abandoned(self) -> None:
         """End the claims of an earlier process of this server, and delete those that are void."""
-        for key, stored in self._cache.snapshot(self._tables.volume_claims).items():
-            claim = stored.value
-            if claim.id not in self._held and (claim.server == self._server or claim.until < self._clock.now()):
-                claims = self._tables.volume_claims
+        await self._drop_unheld(lambda claim: self._is_own(claim) or claim.until < self._clock.now())
+
+    async def watch(self) -> None:
+        """One turn of a loop on each server: end the claims of its earlier process, then wait for a change."""
+        changed = self._cache.changed(self._tables.volume_claims)
+        await self._drop_unheld(self._is_own)
+        await changed.wait(timeout_s=_WATCH_S)
+
+    def _is_own(self, claim: ClaimRecord) -> bool:
+        return bool(self._server) and claim.server == self._server
+
+    async def _drop_unheld(self, is_ended: Callable[[ClaimRecord], bool]) -> None:
+        claims = self._tables.volume_claims
+        for key, stored in self._cache.snapshot(claims).items():
+            if stored.value.id not in self._held and is_ended(stored.value):
                 await self._cache.write(self._tables, (claims.compare(stored),), (claims.op_delete(key),))
 
     async def _take(self, keys: Sequence[VolumeKey], claim: ClaimRecord) -> None:

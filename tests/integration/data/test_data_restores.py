@@ -306,6 +306,19 @@ async def test_other_operations_are_refused_during_a_restore(tmp_path: Path) -> 
         await plane.admission.delete("shop")
 
 
+async def test_only_the_next_process_of_a_server_ends_its_claims(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC)
+        first = plane.deps().data
+        async with first.volumes.claims.hold([DATA], "is being moved to node-2"):
+            await first.restores.turn()
+            await (await restores_of(plane, Disk(), "", server=NodeId("n0000000other"))).turn()
+            assert first.volumes.get(DATA).activity == "is being moved to node-2"
+            restarted = plane.deps().data
+            await restarted.restores.turn()
+            assert restarted.volumes.get(DATA).activity == ""
+
+
 async def events_of(plane: ControlPlane) -> list[str]:
     """Return what `zlayer events shop` reports about restores."""
     events = await plane.decisions.list("shop", "", limit=1000)

@@ -54,7 +54,7 @@ class DataExchanges:
         self._nodes = parts.nodes
         self._volumes = parts.volumes
         self._server = server
-        self._claims = VolumeClaims(tables, cache, parts.clock, server)
+        self._claims = parts.volumes.claims.share(parts.clock, server)
         self._running = RunningTime(parts.clock)
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._resumed: dict[tuple[str, ...], RestoreSwitch] = {}  # by record: interrupted ones whose service starts
@@ -63,7 +63,7 @@ class DataExchanges:
 
     @property
     def claims(self) -> VolumeClaims:
-        """The claims that end with this process. Another object with this server's ID would drop those of this one."""
+        """The claims that end with this process."""
         return self._claims
 
     @contextlib.asynccontextmanager

@@ -66,10 +66,13 @@ class VolumeLock:
 class Volumes(VolumeViews):
     """Lists, locks and releases volumes. The scheduler binds them to nodes when it places replicas."""
 
-    def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, config: Config) -> None:
+    def __init__(
+        self, tables: Tables, cache: WatchCache, clock: Clock, config: Config, server: NodeId = NodeId("")
+    ) -> None:
+        """`server`: this server, if its next process shall end the claims; only one object of a process may have it."""
         super().__init__(tables, cache, clock)
         self._config = config
-        self.claims = VolumeClaims(tables, cache, clock)
+        self.claims = VolumeClaims(tables, cache, clock, server)
         self.running = RunningServices(tables, cache, clock, config)
 
     @contextlib.asynccontextmanager
