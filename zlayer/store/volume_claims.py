@@ -145,6 +145,7 @@ class VolumeClaims:
 
     async def watch(self) -> None:
         """One turn of a loop on each server: end the claims of its earlier process, then wait for a change."""
+        await self._cache.reached(1)
         changed = self._cache.changed(self._tables.volume_claims)
         await self._drop_unheld(self._is_own)
         await changed.wait(timeout_s=_WATCH_S)

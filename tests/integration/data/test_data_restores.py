@@ -17,6 +17,7 @@ from zlayer.link import work as w
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import WITHOUT_DATA, DataBackup, DataPart, Repository, TargetRequest
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
+from zlayer.store import VolumeClaims, WatchCache
 
 DATA: VolumeKey = ("shop", "data")
 LOGS: VolumeKey = ("shop", "logs")
@@ -317,6 +318,22 @@ async def test_only_the_next_process_of_a_server_ends_its_claims(tmp_path: Path)
             restarted = plane.deps().data
             await restarted.restores.turn()
             assert restarted.volumes.get(DATA).activity == ""
+
+
+async def test_the_loop_that_ends_claims_waits_until_the_store_was_read(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC)
+        cache = WatchCache(plane.store, plane.tables.watched, plane.clock, plane.config.store, plane.config.loop)
+        async with plane.deps().data.volumes.claims.hold([DATA], "is being moved to node-2"):
+            watching = asyncio.create_task(VolumeClaims(plane.tables, cache, plane.clock, NODE).watch())
+            await asyncio.sleep(0)
+            reading = asyncio.create_task(cache.run())
+            try:
+                await asyncio.wait_for(watching, DEADLINE_S)
+            finally:
+                reading.cancel()
+                await asyncio.gather(reading, return_exceptions=True)
+            assert (await plane.tables.volume_claims.get(*DATA)).value is None
 
 
 async def events_of(plane: ControlPlane) -> list[str]:
