@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import gc
 import os
 from pathlib import Path
 
@@ -113,15 +112,20 @@ async def test_links_that_change_all_the_time_lead_nowhere_either(machine, runti
 
 
 async def test_a_copy_that_nobody_reads_holds_nothing_open(runtime, container):
-    def descriptors() -> list[Path]:
-        return sorted(Path("/proc/self/fd").iterdir())
-
-    gc.collect()  # the garbage of earlier tests may have descriptors
-    before = descriptors()
+    before = list_descriptors()  # those of earlier tests may be closed at any time
     pieces = await runtime.read_files(container, "/tmp")
-    assert len(descriptors()) > len(before)
+    assert list_descriptors() - before
     await pieces.aclose()
-    assert descriptors() == before
+    assert list_descriptors() - before == set()
+
+
+def list_descriptors() -> set[tuple[str, Path]]:
+    """Return the number and the target of each open descriptor."""
+    found = set()
+    for link in list(Path("/proc/self/fd").iterdir()):
+        with contextlib.suppress(FileNotFoundError):
+            found.add((link.name, link.readlink()))
+    return found
 
 
 def mounts(machine) -> list[str]:
