@@ -92,7 +92,7 @@ class Run:
     "end",
     [
         "interrupted",
-        "ended, and its terminal closed",
+        pytest.param("ended, and its terminal closed", marks=pytest.mark.long),
         pytest.param("deleted from elsewhere", marks=pytest.mark.long),
     ],
 )
