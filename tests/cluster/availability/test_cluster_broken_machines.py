@@ -75,7 +75,6 @@ def test_visitors_avoid_the_only_server_while_its_disk_hangs(tmp_path: Path) -> 
             server.wait(lambda: server.try_get("/.zlayer/ready") == server.try_get("/") == 200, "its return", 90)
 
 
-@pytest.mark.long
 def test_a_deploy_ends_although_a_hung_disk_keeps_a_replica_from_stopping(tmp_path: Path) -> None:
     with cluster_of(2) as cluster:
         server, worker = cluster.machines

@@ -92,7 +92,7 @@ class Run:
     "end",
     [
         "interrupted",
-        pytest.param("ended, and its terminal closed", marks=pytest.mark.long),
+        "ended, and its terminal closed",
         pytest.param("deleted from elsewhere", marks=pytest.mark.long),
     ],
 )
