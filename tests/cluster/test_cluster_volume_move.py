@@ -21,14 +21,19 @@ from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
 from zlayer.model.storage.volume_moves import ENDED
+from zlayer.model.storage.volumes import CLAIM_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
 COPIES = ("tar", "zstd", "find")  # programs that copy a volume
-ENDS_CLAIMS_LATE = """
+# The server orders a move, and then holds its claim until it is killed.
+HANGS_AFTER_ORDERING = """
 import asyncio
-from zlayer.store import VolumeClaims
-VolumeClaims._drop = lambda *_: asyncio.sleep(3600)
+from zlayer.data.volumes.volume_moves import VolumeMoves
+async def start_and_hang(*given, start=VolumeMoves._start):
+    await start(*given)
+    await asyncio.Event().wait()
+VolumeMoves._start = start_and_hang
 """
 
 
@@ -258,23 +263,30 @@ def test_the_next_leader_continues_a_move() -> None:
             second.start()
 
 
-@pytest.mark.long
 def test_a_server_that_is_killed_as_it_accepts_a_move_refuses_no_later_one() -> None:
     with cluster_of(3) as made:
         for machine in made.machines:
-            machine.preparation = ENDS_CLAIMS_LATE
+            machine.preparation = HANGS_AFTER_ORDERING
         made.start_servers(3)
         made.server.deploy(deployment("shop", web=script("exec sleep 1000", {"name": "data", "target": "/data"})))
         follower = next(machine for machine in reversed(made.machines) if machine.name != leader_of(machine))
         here, there = nodes_of(follower, "node-1", "node-2")
         client = follower.spawn("volume", "move", "shop/data", there)
         made.server.wait(lambda: [move["state"] for move in moves(made)] == ["done"], "the move to end", 60)
+        assert activity_of(follower) == f"is being moved to {there}"
+        killed_at = time.monotonic()
+        follower.kill_server()
         client.kill()
         client.wait(10)
-        follower.kill_server()
         follower.preparation = ""
         follower.start()
+        follower.wait(lambda: not activity_of(follower), "the claim to end")
+        assert time.monotonic() - killed_at < CLAIM_S * 2 / 3  # a claim that was renewed cannot expire earlier
         assert f"shop/data moved to {here}" in follower.zlayer("volume", "move", "shop/data", here).stdout
+
+
+def activity_of(machine: Machine) -> str:
+    return str(machine.json("volume", "describe", "shop/data").get("activity", ""))
 
 
 def leader_of(machine: Machine) -> str:

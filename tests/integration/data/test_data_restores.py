@@ -326,8 +326,7 @@ async def test_the_loop_that_ends_claims_waits_until_the_store_was_read(tmp_path
         cache = WatchCache(plane.store, plane.tables.watched, plane.clock, plane.config.store, plane.config.loop)
         async with plane.deps().data.volumes.claims.hold([DATA], "is being moved to node-2"):
             watching = asyncio.create_task(VolumeClaims(plane.tables, cache, plane.clock, NODE).watch())
-            await asyncio.sleep(0)
-            reading = asyncio.create_task(cache.run())
+            reading = asyncio.create_task(cache.run())  # tasks start in the order of their creation
             try:
                 await asyncio.wait_for(watching, DEADLINE_S)
             finally:
