@@ -5,7 +5,7 @@ docs/architecture.md describes the packages, and which may import which.
 
 import sys
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 # the API's socket; defined here because shell completion imports no other module
 DEFAULT_SOCKET = "/run/zlayer/zlayer.sock"
 

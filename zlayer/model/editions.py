@@ -29,7 +29,7 @@ class Editions(msgspec.Struct, frozen=True):
     newest: int = FIRST
 
 
-KNOWN = Editions(oldest=1, newest=7)
+KNOWN = Editions(oldest=1, newest=8)
 INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record → its first edition
     {
         **{

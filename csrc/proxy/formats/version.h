@@ -4,7 +4,7 @@
 #define ZL_PROXY_VERSION_H
 
 #ifndef ZL_DATAPLANE_VERSION
-#define ZL_DATAPLANE_VERSION "0.7.0"
+#define ZL_DATAPLANE_VERSION "0.8.0"
 #endif
 
 #endif

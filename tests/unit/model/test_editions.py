@@ -31,7 +31,7 @@ class Whole(msgspec.Struct, frozen=True):
 
 # The newest edition of each version. Change no row of a released version: `zlayer upgrade` and `zlayer machine
 # add` distinguish builds by their versions, so a new edition needs a new version.
-EDITION_OF = {"0.1.0": 1, "0.2.0": 3, "0.3.0": 4, "0.4.0": 4, "0.5.0": 5, "0.6.0": 6, "0.7.0": 7}
+EDITION_OF = {"0.1.0": 1, "0.2.0": 3, "0.3.0": 4, "0.4.0": 4, "0.5.0": 5, "0.6.0": 6, "0.7.0": 7, "0.8.0": 8}
 BEGAN = {"Part.colour": 2, "Part.names": 3}
 
 

@@ -26,7 +26,7 @@ _TURN_TEXTS = {"done": "", "next": "next", "later": "later", "away": "when it is
     "release",
     metavar="RELEASE",
     default="",
-    help="The release to upgrade to, such as 0.7.0. [the newest that a node runs]",
+    help="The release to upgrade to, such as 0.8.0. [the newest that a node runs]",
 )
 @click.option("--check", is_flag=True, help="Wait until the last upgraded node is ready, so that the next may follow.")
 @click.option(
@@ -45,8 +45,8 @@ def upgrade(release: str, check: bool, timeout: float, output: str) -> int:
 
     \b
     Examples:
-      zlayer upgrade --to 0.7.0
-      zlayer upgrade --to 0.7.0 --check
+      zlayer upgrade --to 0.8.0
+      zlayer upgrade --to 0.8.0 --check
     """
     client = connect()
     advice = _await_advice(client, release, timeout) if check else _request_advice(client, release)

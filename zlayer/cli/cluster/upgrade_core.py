@@ -44,7 +44,7 @@ def target_release(requested: str, nodes: Iterable[NodeSummary], own_release: st
     """Return the requested release, else the newest of all nodes and of this command line. Raises InvalidError."""
     if requested:
         if not _RELEASE.fullmatch(requested):
-            raise InvalidError(f"{requested!r} is not a release of zlayer", fix="write it as 0.7.0")
+            raise InvalidError(f"{requested!r} is not a release of zlayer", fix="write it as 0.8.0")
         return requested
     return max((own_release, *(node.version for node in nodes)), key=release_key)
 
