@@ -21,7 +21,7 @@ from typing import NamedTuple
 RECORD = Path("build/release-checks.json")
 FAILURES = Path("build/release-failures.json")
 MINUTES = Path("build/release-minutes.json")
-LAST_RELEASE = "a04b4e246"
+LAST_RELEASE = "e970a0269"
 GIT_TIMEOUT_S = 120
 # These variables shorten a suite or select a part of it; such a run must not count as a pass.
 NARROWING = (

@@ -6,16 +6,13 @@ may be removed, but not added. `PYTHONPATH=tests python -m rig.surface > FILE` r
 zlayer.
 """
 
-import contextlib
 import enum
 import importlib
 import inspect
 import json
 import re
 import sys
-import warnings
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from types import ModuleType
 from typing import Any, NewType, TypeAlias
 
@@ -186,19 +183,6 @@ def python() -> Words:
         for name in getattr(module, "__all__", None) or _own_names(module):
             if f"{module.__name__}.{name}" not in NEW_NAMES:
                 yield from _name(f"{module.__name__}.{name}", getattr(module, name))
-
-
-def recorded_python(names: Iterable[str]) -> Surface:
-    """Return the surface of names recorded by an earlier release, also if they have been renamed since."""
-    known = set(names)
-    words: Words = iter(())
-    with warnings.catch_warnings(category=DeprecationWarning, action="ignore"):
-        for name in sorted(known):
-            module, _, attribute = name.rpartition(".")
-            if module not in known:
-                with contextlib.suppress(ImportError, AttributeError):
-                    words = chain(words, _name(name, getattr(importlib.import_module(module), attribute)))
-        return _gathered(words)
 
 
 def _own_names(module: ModuleType) -> list[str]:

@@ -1,14 +1,13 @@
-"""Scripts that succeed with the last releases succeed with this checkout, and have the same effects.
+"""Scripts that succeed with the last release succeed with this checkout, and have the same effects.
 
 Each file in `scripts` runs without a terminal, on a new node of each build and with that build's command line. A script
 passes its observations to `see`. There are no expected values: the release is the oracle. Never edit a script to make
-the checkout pass. A script with the line `# Since VERSION` does not run with the releases before that, and one with
-`# Broken in VERSION` not with that release. With `# Needs Node.js`, its builds get the base images for Node.js 22.
+the checkout pass. An intended break is a row in `BREAKS`, and has an upgrade step in the changelog. With the line
+`# Needs Node.js`, a script's builds get the base images for Node.js 22.
 """
 
 import contextlib
 import os
-import re
 import shlex
 import shutil
 import subprocess
@@ -26,14 +25,16 @@ from rig.instance import Instance
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
 
-RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3", "0.5.0": "b7a8672b", "0.6.0": "a04b4e246"}
+RELEASE = "e970a0269"  # 0.7.0
+# By script: each observation of the release that differs now, with the present one
+BREAKS: dict[str, dict[str, str]] = {}
 SCRIPTS = Path(__file__).parent / "scripts"
 SCRIPT_S = 600
 
 
 @pytest.fixture(scope="module")
-def releases(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    return [earlier_release(tmp_path_factory.mktemp(commit), commit) for commit in RELEASES.values()]
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return earlier_release(tmp_path_factory.mktemp(RELEASE), RELEASE)
 
 
 @pytest.fixture(scope="module")
@@ -75,20 +76,15 @@ def run_script(name: str, program: Path, postgres: str, hub: Path | None) -> lis
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.sh")))
 @pytest.mark.release
-def test_a_script_has_the_same_effects_as_with_the_last_releases(
-    name: str, releases: list[Path], postgres: str, tmp_path: Path
+def test_a_script_has_the_same_effects_as_with_the_last_release(
+    name: str, release: Path, postgres: str, tmp_path: Path
 ) -> None:
-    script, versions = (SCRIPTS / f"{name}.sh").read_text(), list(RELEASES)
-    if since := re.search(r"(?m)^# Since (\S+)", script):
-        versions = versions[versions.index(since[1]) :]
-    if broken := re.search(r"(?m)^# Broken in (\S+)", script):
-        versions.remove(broken[1])
-    oracles = [release for version, release in zip(RELEASES, releases, strict=True) if version in versions]
+    script = (SCRIPTS / f"{name}.sh").read_text()
     hub = tmp_path / "hub" if "\n# Needs Node.js\n" in script else None
     if hub is not None:
         write_base(hub, "node:22-slim")
     with ThreadPoolExecutor() as pool:
-        now, *before = pool.map(lambda program: run_script(name, program, postgres, hub), (ROOT, *oracles))
+        now, before = pool.map(lambda program: run_script(name, program, postgres, hub), (ROOT, release))
     print(*now, sep="\n")
     assert any(now)
-    assert before == [now] * len(oracles)
+    assert now == [BREAKS.get(name, {}).get(line, line) for line in before]

@@ -17,11 +17,6 @@ from rig.surface import breaks, metrics
 pytestmark = pytest.mark.root
 
 PLACE = "127.0.0.1:9100"
-RETYPED = {  # their types were corrected as `promtool check metrics` demands; queries only use names and labels
-    "zlayer_services_total": "unknown",
-    "zlayer_proxy_request_duration_quantile_seconds": "summary",
-    "zlayer_proxy_backend_first_byte_quantile_seconds": "summary",
-}
 EMPTY_PANELS = {  # panels without data on a healthy node without certificates and jobs
     "Next certificate expires in",
     "Failures by reason",
@@ -54,14 +49,11 @@ def used(shared: Instance) -> str:
     return shared.api("GET", "/metrics").body.decode()
 
 
-@pytest.mark.parametrize("release", ["first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth"])
 @pytest.mark.smoke
-def test_no_metric_or_label_was_removed(used: str, release: str) -> None:
-    """Dashboards and alerts written for an earlier release find every metric with its labels."""
+def test_no_metric_or_label_was_removed(used: str) -> None:
+    """Dashboards and alerts written for the last release find every metric with its labels."""
     found = metrics(used)
-    released = json.loads((ROOT / f"tests/unit/promise/{release}-release.json").read_text())["metrics"]
-    typed = {tuple(name.split()): labels for name, labels in released.items()}
-    recorded = {f"{name} {RETYPED.get(name, kind)}": labels for (name, kind), labels in typed.items()}
+    recorded = json.loads((ROOT / "tests/unit/promise/release-0.7.0.json").read_text())["metrics"]
     # metrics without a sample show no labels, such as those of certificates here
     unused = {name for name in found if not found[name]}
     assert breaks({name: "" if name in unused else recorded[name] for name in recorded}, found) == []

@@ -4,21 +4,16 @@ dependencies of the API."""
 import asyncio
 import contextlib
 import importlib
-import json
 import re
 import warnings
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode
 
 import httpx
 import msgspec
 import pytest
-from rig.control.control_plane import NODE, NODE_NAME, ROOT, ControlPlane, NoOtherNodes, serving, shop
-from rig.node.image_rig import fake_registry, file, image, layer
-from rig.samples import TEXT, handlers, samples
-from rig.waiting import DEADLINE_S
+from rig.control.control_plane import NODE, ROOT, NoOtherNodes, serving, shop
 
 from zlayer.api import ServerDeps, create_server_app
 from zlayer.api.auth.callers import PEER, Peer
@@ -36,7 +31,6 @@ from zlayer.node.runtime import ExecResult
 
 DATA = ("shop", "data")
 SPEC = shop(replicas=1) + "    volumes: [{name: data, target: /data}]\n"
-THIRD_API = json.loads((ROOT / "tests/unit/promise/third-release.json").read_text())["api"]
 
 
 def old(name: str) -> Any:
@@ -193,46 +187,6 @@ async def test_the_api_is_served_with_the_separate_dependencies(tmp_path: Path) 
         place = w.ContainerRef(container=replica.container, allocation=replica.allocation)
         chunks = [chunk async for chunk in deps.work(replica, w.RunCommand(place=place, argv=("ls",), timeout_s=5.0))]
         assert msgspec.json.decode(b"".join(chunks))["code"] == 3
-
-
-async def call_routes(plane: ControlPlane, routes: list[str], registry: str) -> dict[str, int]:
-    """Return the status of each route's response. Requests name shop/web, its volume, and images of `registry`."""
-    await plane.deployed(SPEC)
-    given = {"spec": SPEC, "deployment": "shop", "service": "web", "volume": "data", "target": "shop/web"}
-    given |= dict.fromkeys(("reference", "repository", "PushRequest.target"), f"{registry}/web")
-    given |= {"registry": registry, "digest": f"sha256:{'0' * 64}", "path": "/data"}
-    statuses = {}
-    for route in routes:
-        method, path = route.split()
-        names = given | {"name": "shop" if re.search("deployments|data-backups", path) else TEXT, "node": NODE_NAME}
-        query = {name: names.get(name, "1") for word in THIRD_API[route].split() if (name := word.rstrip("!")) != word}
-        target = re.sub(r"\{(\w+)\}", lambda match: names.get(match[1], TEXT), path)  # noqa: B023
-        kind = handlers()[route].fn.__annotations__.get("data")
-        body = msgspec.json.encode(samples(kind, is_full=False, given=given)[0]) if kind is not None else b""
-        head = f"{method} {target}?{urlencode(query)} HTTP/1.1\r\nHost: zlayer\r\nContent-Length: {len(body)}\r\n"
-        head += "Content-Type: application/json\r\n\r\n" if body else "\r\n"
-        async with plane.connected(head.encode() + body) as (reader, _), asyncio.timeout(DEADLINE_S):
-            statuses[route] = int((await reader.readline()).split()[1])
-    return statuses
-
-
-async def test_every_route_of_the_third_release_answers_as_with_the_present_dependencies(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    routes = [name for name in THIRD_API if re.fullmatch(r"[A-Z]+ /\S*", name)]
-    # Routes that replace or remove the replica come last: the responses of others depend on its state
-    routes.sort(
-        key=lambda route: route.endswith(("/restart", "drain")) + 2 * (route == "DELETE /api/v1/deployments/{name}")
-    )
-    statuses, deps = [], ControlPlane.deps
-    for name in ("present", "old"):
-        (tmp_path / name).mkdir()
-        async with fake_registry(image(layer(file("page", "a")))) as registry, serving(tmp_path / name) as plane:
-            statuses.append(await call_routes(plane, routes, registry.address))
-        monkeypatch.setattr(ControlPlane, "deps", lambda plane: as_old_deps(deps(plane)))
-    assert statuses[1] == statuses[0]
-    failed = [route for route, status in statuses[0].items() if status in (405, 415, 500)]
-    assert [route for route in failed if not route.endswith("/files")] == []  # the mock runtime has no files
 
 
 async def test_the_separate_dependencies_have_every_part_of_data_that_routes_use(tmp_path: Path) -> None:

@@ -4,8 +4,6 @@
 the first release would, `later_release_answers` with words and fields that this release does not know.
 """
 
-import json
-import re
 import socketserver
 import threading
 from collections.abc import Iterator, Mapping
@@ -46,7 +44,6 @@ from zlayer.model.storage.backups import BackupView
 from zlayer.model.storage.volumes import VolumeUse, VolumeView
 from zlayer.model.why import WhyFact, WhyView
 
-FIRST_RELEASE = Path(__file__).parents[2] / "unit" / "promise" / "first-release.json"
 NOW = 1_790_000_000.0
 HOUR, DAY = 3600.0, 86400.0
 
@@ -278,20 +275,6 @@ ANSWERS: Mapping[str, Any] = {
     ],
     "/api/v1/proxy/top": observed_top(5.0, 10),
 }
-
-
-def first_release_answers() -> dict[str, Any]:
-    """Return the routes of the first release, with the fields that their records had."""
-    known = json.loads(FIRST_RELEASE.read_text())["api"]
-    routes = [re.sub(r"\\{\w+\\}", "[^/]+", re.escape(name[4:])) for name in known if re.fullmatch(r"GET \S+", name)]
-
-    def then(value: Any) -> Any:
-        if isinstance(value, msgspec.Struct):
-            kind = type(value).__name__
-            return {name: then(getattr(value, name)) for name in value.__struct_fields__ if f"{kind}.{name}" in known}
-        return [*map(then, value)] if isinstance(value, list | tuple) else value
-
-    return {path: then(value) for path, value in ANSWERS.items() if any(re.fullmatch(one, path) for one in routes)}
 
 
 def later_release_answers() -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The tables that commands print, for servers of this, an older and a newer release.
+"""The tables that commands print, for servers of this and a newer release.
 
 `pages.txt` has the expected output.
 """
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from rig.api.fake_api import ANSWERS, NOW, answering, first_release_answers, later_release_answers
+from rig.api.fake_api import ANSWERS, NOW, answering, later_release_answers
 
 from zlayer.cli.main import cli
 from zlayer.cli.status.overview import findings_of
@@ -22,24 +22,6 @@ from zlayer.model.storage.updates import WayBack
 
 TEXTS = Path(__file__).with_name("pages.txt").read_text().split("$ zlayer ")[1:]
 PAGES = {words: text for words, _, text in (text.partition("\n") for text in TEXTS)}
-NOT_IN_FIRST_RELEASE = (
-    *(
-        "get names",
-        "node",
-        "why",
-        "job",
-        "cron",
-        "volume",
-        "backup",
-        "secret",
-        "dns",
-        "access",
-        "token",
-        "cluster",
-        "config",
-    ),
-    "rollout history",
-)
 
 
 @pytest.fixture(autouse=True)
@@ -55,11 +37,10 @@ def _fixed_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder with the sockets of the three servers."""
+    """The folder with the sockets of the two servers."""
     folder = tmp_path_factory.mktemp("api")
     with (
         answering(folder / "now", ANSWERS),
-        answering(folder / "first", first_release_answers()),
         answering(folder / "later", later_release_answers()),
     ):
         yield folder
@@ -76,32 +57,10 @@ def test_the_output_is_as_expected(servers: Path, words: str) -> None:
 
 
 @pytest.mark.parametrize("words", PAGES)
-def test_responses_of_the_first_release_are_understood(servers: Path, words: str) -> None:
-    done = run(servers / "first", words)
-    if words.startswith(NOT_IN_FIRST_RELEASE):
-        assert isinstance(done.exception, ApiError)
-        assert done.exception.status == 404
-    else:
-        assert done.exception is None
-        assert done.output
-
-
-@pytest.mark.parametrize("words", PAGES)
 def test_unknown_words_of_a_newer_server_are_shown(servers: Path, words: str) -> None:
     done = run(servers / "later", words)
     assert done.exception is None
     assert len(done.output.splitlines()) >= len(PAGES[words].splitlines())
-
-
-def test_a_field_that_an_older_server_does_not_send_is_left_out(servers: Path) -> None:
-    assert "last backup" in PAGES["get node"]
-    assert "last backup" not in run(servers / "first", "get node").output
-
-
-def test_a_roll_back_of_the_first_release_has_no_revision_and_reason(servers: Path) -> None:
-    lines = run(servers / "first", "rollout status shop --no-wait").output.splitlines()
-    assert lines[1] == "  revision 2 was rolled back; an earlier one serves again"
-    assert not lines[2].startswith("  why")
 
 
 def test_a_missing_route_is_reported_as_an_older_release() -> None:

@@ -7,7 +7,11 @@ another file.
 
 `records-edition-3.json` has records of every table with all their fields, as 4e13353f (0.2.0) encodes the values of
 tests/rig/samples.py. `records-edition-4.json` has those of 53ff6525 (0.3.0), `records-0.4.0.json` those of
-811053a3, `records-0.5.0.json` those of b7a8672b, and `records-0.6.0.json` those of a04b4e246.
+811053a3, `records-0.5.0.json` those of b7a8672b, `records-0.6.0.json` those of a04b4e246, and
+`records-0.7.0.json` those of e970a0269.
+
+`node-0.7.0.json` is of a real node of e970a0269. It has a followed repository, a pasted compose file with stored values
+of inserted variables, a generated secret, and a backup before an update.
 """
 
 import json
@@ -34,12 +38,13 @@ from zlayer.node.images.storage.references import REFERENCE
 from zlayer.node.network.addressing import address_file
 from zlayer.node.network.linux import forwarding
 from zlayer.node.runtime.bundle.bundle import Bundle
+from zlayer.node.runtime.workload.process_spec import resolve_env
 from zlayer.security.keys import KeyringFile
-from zlayer.store import SqliteStore, Tables
+from zlayer.store import SqliteStore, Tables, read_sealed_secret
 from zlayer.store.records import Records
 
 BACKUPS = sorted(Path(__file__).parent.glob("backup-*.zlbackup"))  # each made by the build that introduced its format
-SAMPLES = sorted(Path(__file__).parent.glob("version-*.json"))
+SAMPLES = sorted(path for name in ("version-*.json", "node-*.json") for path in Path(__file__).parent.glob(name))
 RECORDS = sorted(Path(__file__).parent.glob("records-*.json"))  # of tables that are newer than the samples
 
 
@@ -140,7 +145,29 @@ async def test_backups_of_every_format_can_be_opened(file: Path, tmp_path: Path)
     assert (tmp_path / "node" / "config" / "workload.env").read_text() == "COLOUR=green\n"
 
 
-async def test_its_sealed_secrets_can_be_unsealed(sample: Sample) -> None:
+async def test_the_values_of_a_project_and_a_repository_can_be_unsealed(tmp_path: Path) -> None:
+    sample = Sample(Path(__file__).with_name("node-0.7.0.json"), tmp_path)
+    ring = KeyringFile(sample.paths.sealing_keys).load()
+    async with SqliteStore(sample.paths.store, SteadyClock(), Config().store, Config().loop) as store:
+        tables = Tables(store)
+        repos = {record.value.name: record.value for record in (await tables.repos.list()).items}
+        assert "${SMTP_PASSWORD}" in repos["blog"].files["compose.yaml"]
+        assert b"PRIVATE KEY" in ring.unseal(
+            repos["docs"].key, place_of(tables.repos.store_key(repos["docs"].id), "key")
+        )
+        web = (await tables.deployments.get("blog")).value.spec.services["web"]
+        sealed = {name: await read_sealed_secret(tables, name, version) for name, version in web.secrets.items()}
+        values = {name: ring.unseal(secret.value, secret.place) for name, secret in sealed.items()}
+        assert resolve_env(web.container_env, {}, values, filled=web.filled, replaced=web.replaced) == {
+            "DB_PASSWORD": "moss-7120",
+            "MAIL_URL": "smtp://blog:pine-3307@mail.example.com",
+            "LEVEL": "debug",
+        }
+        assert any(record.value.backups for record in (await tables.revisions.list()).items)
+
+
+async def test_certificates_and_pull_secrets_can_be_unsealed(tmp_path: Path) -> None:
+    sample = Sample(Path(__file__).with_name("version-1.json"), tmp_path)
     ring = KeyringFile(sample.paths.sealing_keys).load()
     async with SqliteStore(sample.paths.store, SteadyClock(), Config().store, Config().loop) as store:
         tables = Tables(store)

@@ -1,12 +1,8 @@
-"""A program written for a recorded release works with this one: nothing that it may use is gone.
+"""A program that follows the manual of the last release works with this one: nothing that it may use is gone.
 
-`first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names,
-`third-release.json` that of d4f9d75b, `fourth-release.json` that of 4e13353f (0.2.0), the first with the keys of JSON
-outputs, `fifth-release.json` that of 53ff6525 (0.3.0), `sixth-release.json` that of 811053a3 (0.4.0),
-`seventh-release.json` that of b7a8672b (0.5.0), the first whose Python names are only the documented ones, and
-`eighth-release.json` that of a04b4e246 (0.6.0).
-`tests/rig/surface.py` wrote them; the `metrics` are the families of `/metrics`, which test_e2e_metrics.py compares. A
-record never changes. Renamed Python names are found through zlayer/renamed.py.
+`release-0.7.0.json` is the surface of commit e970a0269, as `tests/rig/surface.py` wrote it. Its `metrics` are the
+families of `/metrics`, which test_e2e_metrics.py compares. The record never changes: an intended break is a line in
+`BREAKS`, and has an upgrade step in the changelog.
 """
 
 import importlib
@@ -21,7 +17,7 @@ from typing import Any
 
 import pytest
 from rig.outputs import COMMANDS, FILES, prints_json
-from rig.surface import all_commands, breaks, recorded_python, surface
+from rig.surface import all_commands, breaks, surface
 
 from zlayer.config import SpecLimits
 from zlayer.observability.logging import JsonFormatter
@@ -29,8 +25,8 @@ from zlayer.renamed import NEW_NAMES, OLD_FORMS, former_name, present_name
 from zlayer.spec import dump, parse
 from zlayer.spec.tables import Table
 
-RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("*.json"))}
-PARTS = [(name, part) for name, record in RECORDS.items() for part in record if part != "metrics"]
+RECORD = json.loads(Path(__file__).with_name("release-0.7.0.json").read_text())
+BREAKS: dict[str, list[str]] = {}  # by part of the record
 
 
 @pytest.fixture(scope="module")
@@ -38,10 +34,9 @@ def current() -> dict[str, dict[str, str]]:
     return surface()
 
 
-@pytest.mark.parametrize(("release", "part"), PARTS)
-def test_nothing_that_a_program_may_use_is_gone(current: dict[str, dict[str, str]], release: str, part: str) -> None:
-    old = RECORDS[release][part]
-    assert breaks(old, recorded_python(old) if part == "python" else current[part]) == []
+@pytest.mark.parametrize("part", sorted(RECORD.keys() - {"metrics"}))
+def test_nothing_that_a_program_may_use_is_gone(current: dict[str, dict[str, str]], part: str) -> None:
+    assert breaks(RECORD[part], current[part]) == BREAKS.get(part, [])
 
 
 def test_the_keys_of_every_command_that_prints_json_are_checked() -> None:

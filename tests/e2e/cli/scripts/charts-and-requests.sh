@@ -1,4 +1,3 @@
-# Since 0.4.0
 api() { curl -sS -m 30 --unix-socket "$ZLAYER_SOCKET" "http://node/api/v1/$1" | python -c "import json, sys; j = json.load(sys.stdin); print($2)"; }
 write_shop v1
 zlayer deploy shop.yaml

@@ -1,4 +1,3 @@
-# Since 0.4.0
 write_compose 'environment: {API_TOKEN: "${API_TOKEN:-}"}' 'volumes: ["./conf:/conf:ro"]'
 mkdir conf; echo 1 | tee conf/{page,a.ini,b.ini}; echo API_TOKEN=first-value >.env; printf '.env\n*.ini\n' >.gitignore; commit
 zlayer ship; commit

@@ -1,4 +1,3 @@
-# Broken in 0.5.0
 # A migration waits for a port, as wait-for-it.sh does, and then asks with a timeout.
 write() {
   cat >compose.yaml <<END

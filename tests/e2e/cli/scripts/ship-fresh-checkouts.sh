@@ -1,5 +1,3 @@
-# Since 0.5.0
-# Broken in 0.6.0
 # Needs Node.js
 # A CI job creates a deployment, and ships each commit from a fresh checkout. The app has uploads, writes its schema at
 # each start, and gets a front end later.

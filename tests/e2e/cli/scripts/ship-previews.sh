@@ -1,5 +1,3 @@
-# Since 0.5.0
-# Broken in 0.6.0
 # Needs Node.js
 # A CI job creates a preview of each branch from a fresh checkout. The site is a single-page app whose only page is
 # 200.html. A branch adds a script that no page loads.
