@@ -11,7 +11,8 @@ from zlayer.api.built_sites_core import Read, find_bundle, find_server_script, h
 from zlayer.api.deps import ServerDeps
 from zlayer.base.files import read_small_file
 from zlayer.errors import ImageError, InvalidError
-from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
+from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment, Endpoint
+from zlayer.model.edge.site_logins_core import HEADERS, find_exposed, has_password, is_rules_file
 from zlayer.model.storage.data_files_core import make_printable
 from zlayer.node.images import look_up
 
@@ -22,39 +23,30 @@ _RUN_SERVER = "to run its server, add a script `start` to package.json, or write
 _PUBLISH = "To publish all files as they are, build the site here, and name its folder: zlayer ship FOLDER"
 
 
-async def check_built_sites(deps: ServerDeps, spec: Deployment, read_file: Callable[[], Deployment]) -> tuple[str, ...]:
-    """Return warnings about the sites of written Dockerfiles. Raises InvalidError, as `check_output` does.
+async def check_built_sites(deps: ServerDeps, spec: Deployment, read_file: Callable[[], Deployment]) -> None:
+    """Check the sites of written Dockerfiles. Raises InvalidError, as `check_output` does.
 
     `read_file` parses the request again, and may block: `spec` no longer shows how its images were built.
     """
     before = deps.admission.find_record(spec.key)
     is_first_ship = before is None and not spec.branch and deps.admission.find_record(spec.base.lower()) is None
-    warnings: list[str] = []
     for name, service in spec.services.items():
         if service.static is None or service.static.path is None or service.volumes:
             continue
         build, image = (await asyncio.to_thread(read_file)).services[name].image.build, service.image
         if build is None or (build.file or "").rpartition("/")[2] != WRITTEN_DOCKERFILE:
             continue
-        is_new = before is None or name not in before.spec.services
         with contextlib.suppress(ImageError, OSError, TimeoutError):  # its replica reports an unreadable image
             async with asyncio.timeout(UNPACK_S):
                 stored = await deps.data.parts.images.own.ensure(image.name, digest=image.digest)
                 files, read = await asyncio.to_thread(_open_site, stored.layers, service.static.path)
-                warning = await asyncio.to_thread(check_output, files, read, is_new=is_new, is_first_ship=is_first_ship)
-            if warning:
-                warnings.append(f"services.{name}: {warning}")
-    return tuple(warnings)
+                await asyncio.to_thread(check_output, files, read, service.endpoints, is_first_ship=is_first_ship)
 
 
-def check_output(files: Sequence[str], read: Read, *, is_new: bool, is_first_ship: bool) -> str:
-    """Return a warning, or nothing, for the files in a build's output folder.
-
-    Raises InvalidError if a new service has a server's bundle, and if a first ship has a server's script or no page.
-    """
+def check_output(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint], *, is_first_ship: bool) -> None:
+    """Raise InvalidError if a build's output has a server's code or a login without effect, or a first ship no page."""
+    _check_logins(files, read, endpoints)
     if bundle := find_bundle(files):
-        if not is_new:
-            return f"visitors can download the code of a server, such as {bundle}. Try: {_RUN_SERVER}"
         raise InvalidError(
             "the build has made a server, not a static site",
             why=f"visitors could download its code, such as {bundle}; nothing was deployed",
@@ -62,8 +54,6 @@ def check_output(files: Sequence[str], read: Read, *, is_new: bool, is_first_shi
         )
     if script := find_server_script(files, read):
         evidence = f"{make_printable(script[0])}, which imports {script[1]}, and which no page loads"
-        if not is_first_ship:
-            return f"visitors can download {evidence}. If that is the code of a server: {_RUN_SERVER}"
         raise InvalidError(
             "the build's output has the code of a server",
             why=f"visitors could download {evidence}; nothing was deployed",
@@ -75,7 +65,17 @@ def check_output(files: Sequence[str], read: Read, *, is_new: bool, is_first_shi
             why="nothing was deployed",
             fix=f"{_RUN_SERVER}. For a site, build it here, and name its folder: zlayer ship FOLDER",
         )
-    return ""
+
+
+def _check_logins(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint]) -> None:
+    texts = {name: read(name) for name in files if is_rules_file(name)}
+    fix = "write `auth: {basic: SECRET}` at the endpoint in zlayer.yaml, and delete that line"
+    if has_password(texts.get(HEADERS, "")):
+        why = "visitors could read the pages and the password; nothing was deployed"
+        raise InvalidError(f"Basic-Auth in {HEADERS} has no effect here", why=why, fix=fix)
+    for place, found in find_exposed(texts, [name for name in files if name not in texts], endpoints).items():
+        why = f"everybody could read {make_printable(found[0])}; nothing was deployed"
+        raise InvalidError(f"{make_printable(place)} restricts access, and has no effect here", why=why, fix=fix)
 
 
 def _open_site(layers: Sequence[Path], path: str) -> tuple[list[str], Read]:

@@ -290,5 +290,5 @@ def test_a_script_of_a_server_is_published_only_on_purpose(server: AppServer, tm
     server.type(write_app(folder, under("dist", output)), *ship, "dist")
     assert "Hono" in server.curl("https://script.example.com/api/index.js")
     (folder / "zlayer.yaml").unlink()
-    assert "warning: services.web: visitors can download api/index.js" in server.type(folder, *ship)
+    assert "api/index.js, which imports hono" in server.type(folder, *ship, code=1)
     server.type(folder, "down", "script")

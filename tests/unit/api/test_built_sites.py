@@ -5,39 +5,53 @@ import pytest
 from zlayer.api.built_sites import check_output
 from zlayer.api.built_sites_core import find_server_script, list_static_imports
 from zlayer.errors import InvalidError
+from zlayer.model.deployment import Endpoint
 
 HONO = 'import { Hono } from "hono";'
 PAGE = {"index.html": '<script type="module" src="/assets/page.js"></script>', "assets/page.js": "fetch('/api')"}
 
 
-def check(files: dict[str, str], *, is_new: bool = True, is_first_ship: bool = True) -> str:
-    return check_output([*files], files.__getitem__, is_new=is_new, is_first_ship=is_first_ship)
+def check(files: dict[str, str], *, is_first_ship: bool = True) -> None:
+    public = Endpoint(name="web", protocol="http", port=80, expose="public")
+    check_output([*files], files.__getitem__, [public], is_first_ship=is_first_ship)
 
 
 @pytest.mark.parametrize(
     "files", ["index.html assets/index.js server/index.html sw.js", "200.html", "en/index.html de/docs/index.html"]
 )
 def test_any_page_makes_a_site(files: str) -> None:
-    assert check(dict.fromkeys(files.split(), "")) == ""
+    check(dict.fromkeys(files.split(), ""))
 
 
 @pytest.mark.parametrize("bundle", ["server/server.js", "server/entry.mjs", "_worker.js"])
-def test_a_bundle_stops_a_new_service_and_is_a_warning_later(bundle: str) -> None:
+def test_a_bundle_stops_each_ship(bundle: str) -> None:
     with pytest.raises(InvalidError, match="a server"):
         check(PAGE | {bundle: ""}, is_first_ship=False)
-    assert bundle in check(PAGE | {bundle: ""}, is_new=False, is_first_ship=False)
 
 
-def test_a_script_of_a_server_stops_only_a_first_ship() -> None:
+def test_a_script_of_a_server_stops_each_ship() -> None:
     with pytest.raises(InvalidError, match=r"api/index\.js, which imports hono.*zlayer ship FOLDER"):
-        check(PAGE | {"api/index.js": HONO})
-    assert "api/index.js" in check(PAGE | {"api/index.js": HONO}, is_first_ship=False)
+        check(PAGE | {"api/index.js": HONO}, is_first_ship=False)
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"_headers": "/a\n  Basic-Auth: ann:hunter2"},
+        {"_redirects": "/* 200! Role=a"},
+        {"assets/.htaccess": "Require ip 10"},
+    ],
+)
+def test_a_login_without_effect_stops_each_ship(rule: dict[str, str]) -> None:
+    with pytest.raises(InvalidError, match="has no effect here") as refused:
+        check(PAGE | rule, is_first_ship=False)
+    assert "hunter2" not in str(refused.value)
 
 
 def test_an_output_without_a_page_stops_only_a_first_ship() -> None:
     with pytest.raises(InvalidError, match="no HTML page"):
         check({"main.js": ""})
-    assert check({"main.js": ""}, is_first_ship=False) == ""
+    check({"main.js": ""}, is_first_ship=False)
 
 
 @pytest.mark.parametrize(

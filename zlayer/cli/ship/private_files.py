@@ -5,7 +5,11 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-KEY, DATABASE, VARIABLES, SERVER = "a private key", "a database", "a file of variables", "a server"
+KEY = "a private key"
+DATABASE = "a database"
+VARIABLES = "a file of variables"
+SERVER = "a server"
+SCRIPT = "a script for a server"
 # A key alone, after other PEM blocks, or in JSON. The file's start decides, because a page may quote a key
 KEY_CONTENT = (
     rb"\A(\xef\xbb\xbf)?\s*(PuTTY-User-Key-File-|(#.*\n)*AGE-SECRET-KEY-"
@@ -13,6 +17,11 @@ KEY_CONTENT = (
 )
 KEY_FIELD = rb'"private_key": *"-----BEGIN [A-Z ]*PRIVATE KEY'  # anywhere in a file of settings
 SQLITE_CONTENT = rb"\ASQLite format 3\0"
+# SQLite's write-ahead log and journal (sqlite.org/fileformat.html), and the dumps of PostgreSQL, MySQL and Redis
+_OTHER_DATA = (
+    rb"\A(\x37\x7f\x06[\x82\x83]|\xd9\xd5\x05\xf9\x20\xa1\x63\xd7|PGDMP|REDIS\d{4}"
+    rb"|(.*\n){0,3}-- (PostgreSQL database (cluster )?dump|(MySQL|MariaDB) dump|phpMyAdmin SQL Dump))"
+)
 _READ_BYTES = 64 * 1024
 _MAX_NAMED = 5
 # What a file is, by its path and its start. Code in deeper folders is more likely an example or a library
@@ -20,7 +29,9 @@ _KINDS = (
     (KEY, r"\.(pem|key|p8)$|(^|/)id_\w+$", rb"-----BEGIN [A-Z ]*PRIVATE KEY"),  # after any text
     (KEY, "", KEY_CONTENT),
     (KEY, r"\.(json|ya?ml|toml)$", KEY_FIELD),
+    (KEY, r"\.(p12|pfx|jks|keystore)$", rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)"),
     (DATABASE, "", SQLITE_CONTENT),
+    (DATABASE, r"^(?!.*\.(html?|md)$)", _OTHER_DATA),
     (VARIABLES, r"\.env(\.|$)", rb"\w *= *\S"),
     (SERVER, r"^([^/]+/)?[^/]+\.go$", rb"\b(ListenAndServe\w*|(gin|echo|fiber)\.(Default|New))\("),
     (
@@ -31,8 +42,12 @@ _KINDS = (
     (
         SERVER,
         r"^([^/]+/)?[^/]+\.[cm]?[jt]s$",
-        rb"""(?m)^.{0,80}\b(require\(|from )["'](express|fastify|koa|hono|(node:)?http)["']""",
+        rb"""(?m)^.{0,80}\b(require\(|from )["'](express|fastify|koa|hono)["']""",
     ),
+    # Libraries for browsers import `http`, too, but only as clients
+    (SERVER, r"^([^/]+/)?[^/]+\.[cm]?[jt]s$", rb"""["'](node:)?https?["'](?s:.*)\bcreateServer\("""),
+    (SERVER, r"^[^/]+\.php$", rb"<\?(php|=)"),
+    (SCRIPT, r"\.php$", rb"<\?(php|=)"),
 )
 
 

@@ -49,9 +49,9 @@ def find_unhashed(names: Iterable[str], immutable: Collection[str]) -> list[str]
 
 
 def find_mistakes(names: Collection[str], static: Static, endpoints: Iterable[Endpoint]) -> Iterator[str]:
-    """Yield a warning for source code among the files, and for each setting that concerns none of them."""
-    if source := next((name for name in names if name == "package.json" or name.endswith(".php")), ""):
-        yield f"visitors can read source code, such as {source}. Try: write the build's output as `folder`"
+    """Yield a warning for a project's own folder, and for each setting that concerns none of the files."""
+    if "package.json" in names:
+        yield "the folder has package.json, so it may not be the built site. Try: write the build's output as `folder`"
     for folder in static.immutable:
         if not any(_is_below(name, [folder]) for name in names):
             yield f"the site has no file below {folder}. Try: correct `immutable`"

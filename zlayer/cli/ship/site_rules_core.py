@@ -9,7 +9,8 @@ from urllib.parse import quote, unquote
 
 import msgspec
 
-REDIRECTS, HEADERS = "_redirects", "_headers"
+from zlayer.model.edge.site_logins_core import HEADERS, REDIRECTS
+
 RULES_FILE = ".zlayer-rules"  # ZL_RULES_FILE
 _SEGMENT, _ANY_TEXT = "\x01", "\x02"
 _MAX_WILDCARDS = 10
@@ -120,7 +121,7 @@ def _translate_header(pattern: str | None, line: str) -> str:
     """No reason quotes the line, which may have a password."""
     header = _HEADER.fullmatch(line.replace("\t", " "))
     if header is not None and header[1].lower() == "basic-auth":
-        raise _NoEquivalentError("EVERYBODY CAN READ THESE PAGES. Try: write `auth: {basic: SECRET}` at the endpoint")
+        raise _NoEquivalentError("a login is written as `auth` at an endpoint")
     if pattern is None:
         raise _NoEquivalentError("no valid path is above it")
     if header is None or _CONTROL.search(header[2]) or len(line.encode(errors="replace")) > _MAX_LINE_BYTES:

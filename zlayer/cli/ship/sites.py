@@ -11,13 +11,14 @@ from zlayer.cli.images.upload import send_image
 from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.orders import image_name
-from zlayer.cli.ship.private_files import describe_others, find_private_files
 from zlayer.cli.ship.repository import find_root
 from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
-from zlayer.cli.ship.site_rules_core import HEADERS, REDIRECTS, RULES_FILE, translate_rules
+from zlayer.cli.ship.site_rules_core import RULES_FILE, translate_rules
+from zlayer.cli.ship.site_selection import select_files
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import Deployment, Endpoint
+from zlayer.model.edge.site_logins_core import HEADERS, REDIRECTS, is_rules_file
 from zlayer.model.edge.static import Static
 
 BY_AGENT = "ZLAYER_BY_AGENT"  # `zlayer mcp` sets this variable for its commands
@@ -42,7 +43,7 @@ class Sites:
             site = folder / Path(service.static.folder).expanduser()
             if deployment.branch or os.environ.get(BY_AGENT):
                 _check_inside(site, folder, f"services.{name}.static")
-            entries = _list_checked(site, service.static, file, f"services.{name}.static", dialog)
+            entries = _list_checked(site, service.static, service.endpoints, file, f"services.{name}.static", dialog)
             for mistake in find_mistakes([entry.name for entry in entries], service.static, service.endpoints):
                 dialog.say(f"warning: services.{name}.static: {printable(mistake)}")
             with StatusLine() as line:
@@ -72,14 +73,18 @@ def _check_inside(site: Path, folder: Path, where: str) -> None:
         )
 
 
-def _list_checked(site: Path, static: Static, file: Path, where: str, dialog: Dialog = ASKING) -> list[SiteEntry]:
+def _list_checked(
+    site: Path, static: Static, endpoints: Sequence[Endpoint], file: Path, where: str, dialog: Dialog = ASKING
+) -> list[SiteEntry]:
     fix = "build the site first, or correct `folder`"
     if not site.is_dir():
         raise InvalidError(f"there is no folder {site}", where=where, fix=fix)
     hidden: list[str] = []
     entries = list_site(site, [file], static.include, hidden.append)
-    sources = {entry.name: _read_text(site / entry.name) for entry in entries if entry.name in (REDIRECTS, HEADERS)}
-    entries = [entry for entry in entries if entry.name not in (*sources, RULES_FILE)]
+    all_names = (*hidden, *(entry.name for entry in entries))
+    sources = {name: _read_text(site / name) for name in all_names if is_rules_file(name)}
+    entries = [entry for entry in entries if entry.name not in (HEADERS, REDIRECTS, RULES_FILE)]
+    entries, left_out = select_files(site, entries, sources, static, endpoints, where)
     names = [entry.name for entry in entries]
     if not names:
         raise InvalidError(f"{site} has no files to publish", where=where, fix=fix)
@@ -92,11 +97,7 @@ def _list_checked(site: Path, static: Static, file: Path, where: str, dialog: Di
             "changes for a year. Try: move such files out of the folders in `immutable`",
         )
     rules = translate_rules(sources.get(REDIRECTS, ""), sources.get(HEADERS, ""), has_dot_names=bool(static.include))
-    exposed = [
-        f"visitors can read {found[0]}, which is {kind}{describe_others(found)}. Try: move it out of the site's folder"
-        for kind, found in find_private_files(site, names).items()
-    ]
-    for warning in (*exposed, *describe_left_out(hidden), *rules.warnings):
+    for warning in (*left_out, *describe_left_out(hidden), *rules.warnings):
         dialog.say(f"warning: {where}: {printable(warning)}")
     return [SiteEntry(RULES_FILE, len(rules.content), content=rules.content), *entries] if rules.content else entries
 

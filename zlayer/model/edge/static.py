@@ -21,7 +21,7 @@ class Static(msgspec.Struct, frozen=True, kw_only=True):
     """The files to serve. Exactly one of `folder` and `path` is set."""
 
     folder: str | None = None  # only in files: the server stores the image that was made of it, and `path`
-    include: tuple[str, ...] = ()  # only in files, with `folder`: paths that are published despite their dot
+    include: tuple[str, ...] = ()  # only in files, with `folder`: paths that would be left out, but are published
     path: str | None = None  # a folder of the image
     fallback: str | None = None
     immutable: tuple[str, ...] = ()  # paths in the site

@@ -62,7 +62,8 @@ STATIC = _StaticTable(
                 "write e.g. `[/tags/.net]`",
             ),
             "Files and folders of `folder` that are published although their names start with a dot, for example "
-            "`[/assets/node_modules/.pnpm]`. Each such name on the way to a file needs its own entry.",
+            "`[/assets/node_modules/.pnpm]`. Each such name on the way to a file needs its own entry. "
+            "So does each private key, database, env file and file with a server's code that visitors are to get.",
             default_text="none",
         ),
         Field(

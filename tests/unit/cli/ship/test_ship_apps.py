@@ -148,8 +148,6 @@ REFUSALS = [
     (HELLO | {"Procfile": "web: node\xa0a.js"}, "has the character"),
     (HELLO | {"fly.toml": "[mounts]"}, "destination"),
     (DJANGO | {"more.py": "DATABASE_ROUTERS = []\nOTHER = {'HOST': 'db.invalid'}"}, "more.py has the address"),
-    (GO | {"index.html": ""}, "zlayer ship go.mod"),
-    (FLASK | {"index.html": ""}, "app.py would become public"),
     (node(start="live-server") | {"index.html": ""}, "zlayer ship public"),
     ({"Gemfile": ""}, "dockerfile-rails"),
     ({"docs/go.mod": ""}, "name the folder of an app"),

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from zlayer.cli.images.folder_image import list_site, make_image
 from zlayer.cli.ship.apps.folder import AppFolder
@@ -16,6 +17,7 @@ from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhash
 from zlayer.cli.ship.sites import Sites, _list_checked
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
+from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.edge.static import Static
 
 
@@ -24,6 +26,15 @@ def project(tmp_path, monkeypatch):
     (tmp_path / "shop").mkdir()
     monkeypatch.chdir(tmp_path / "shop")
     return tmp_path / "shop"
+
+
+PUBLIC = Endpoint(name="web", protocol="http", port=80, expose="public")
+LOGIN = BasicAuth(secret="users")
+
+
+def published(folder, *endpoints, include=()):
+    entries = _list_checked(Path(folder), Static(include=include), endpoints or [PUBLIC], Path("zlayer.yaml"), "web")
+    return [entry.name for entry in entries]
 
 
 def write(*names: str):
@@ -163,13 +174,13 @@ def test_an_app_gets_its_fallback(project, names, fallback):
 
 def test_what_is_left_out_or_has_no_effect_is_named_and_no_password_is_published(project, capsys):
     write("dist/index.html", "dist/tags/.net/a.html", "dist/tags/.net/.env", "dist/a/.DS_Store", "dist/.nojekyll")
-    Path("dist/_headers").write_text("/*\n  Basic-Auth: ann:hunter2\n  X-Frame-Options: DENY\n")
+    Path("dist/_headers").write_text("/a\n  Basic-Auth: ann:hunter2\n  X-Frame-Options: DENY\n")
     Path("dist/_redirects").write_text("/old /new\n/api/* https://api.example.com/:splat 200\n")
-    _list_checked(Path("dist"), Static(), Path("zlayer.yaml"), "web")
+    published("dist")
     warnings = capsys.readouterr().err.splitlines()
-    for warning, text in zip(warnings, ("[/tags/.net]", "2 of _redirects", "EVERYBODY"), strict=True):
+    for warning, text in zip(warnings, ("[/tags/.net]", "2 of _redirects", "2 of _headers"), strict=True):
         assert text in warning
-    entries = _list_checked(Path("dist"), Static(include=("/tags/.net",)), Path("zlayer.yaml"), "web")
+    entries = _list_checked(Path("dist"), Static(include=("/tags/.net",)), [PUBLIC], Path("zlayer.yaml"), "web")
     assert [entry.name for entry in entries] == [".zlayer-rules", "index.html", "tags/.net/a.html"]
     layer = make_image(Path("dist"), entries).blobs[1]
     with layer.open() as file:
@@ -203,49 +214,117 @@ def test_a_folder_without_index_needs_a_file(project):
 def test_source_code_and_settings_without_files_get_warnings() -> None:
     docs = Endpoint(name="web", protocol="http", port=80, path="/docs")
     assert [*find_mistakes(["docs/index.html", "assets/a.js"], Static(immutable=("/assets",)), [docs])] == []
-    found = find_mistakes(["index.html", "config.php"], Static(immutable=("/asets",)), [docs])
-    for warning, word in zip(found, ("config.php", "/asets", "strip_prefix"), strict=True):
+    found = find_mistakes(["index.html", "package.json"], Static(immutable=("/asets",)), [docs])
+    for warning, word in zip(found, ("package.json", "/asets", "strip_prefix"), strict=True):
         assert word in warning
 
 
-PRIVATE_FILES = {
-    "server.js": "const http = require('http')",
+SERVERS = {
+    "server.js": "const http = require('http')\nhttp.createServer(answer)",
     "api/index.ts": '\ufeffimport express from "express"\r\n',
     "main.go": 'http.ListenAndServe(":80", nil)',
     "main.py": "app = web.Application()",
     "backend/app.py": "app = Flask(__name__)",
-    "deploy.pem": "-----END CERTIFICATE-----\n-----BEGIN RSA PRIVATE KEY-----",
-    "a/b/account.JSON": '{"private_key": "-----BEGIN PRIVATE KEY-----"}',
+    "config.php": "<?php $password = 'a';",
+}
+PRIVATE_FILES = {
+    "deploy.pem": b"-----END CERTIFICATE-----\n-----BEGIN RSA PRIVATE KEY-----",
+    "a/b/account.JSON": b'{"private_key": "-----BEGIN PRIVATE KEY-----"}',
+    "client.p12": b"\x30\x82\x0a\x01",
+    "users.bak": b"SQLite format 3\0",
+    "users.db-wal": b"\x37\x7f\x06\x82",
+    "shop.sql": b"--\n-- PostgreSQL database dump\n--\n",
+    "old/shop.sql": b"/*M!999999\\- enable the sandbox mode */ \n-- MariaDB dump 10.19",
+    "prod.env": b"A=b",
+    "forms/contact.php": b"<?php $password = 'a';",
 }
 
 
-@pytest.mark.parametrize("name", PRIVATE_FILES)
-def test_a_new_site_with_a_key_or_a_server_needs_the_name_of_its_page(project, name):
-    write("index.html", name)
-    Path(name).write_text(PRIVATE_FILES[name])
+@pytest.mark.parametrize("name", SERVERS)
+def test_the_code_of_a_server_stops_each_ship_unless_it_is_included(project, name):
+    write("dist/index.html", f"dist/{name}")
+    assert name in published("dist")
+    Path("dist", name).write_text(SERVERS[name])
     with pytest.raises(InvalidError, match=f"{name} would become public"):
-        source_of(".")
-    Path("zlayer.yaml").write_text(source_of("index.html").text)
-    assert "static" in source_of(".").text
+        published("dist")
+    assert name in published("dist", include=(f"/{name}",))
+
+
+def test_the_refusal_of_a_server_names_the_command_that_runs_it(project):
+    write("index.html", "requirements.txt")
+    Path("app.py").write_text("app = Flask(__name__)")
+    with pytest.raises(InvalidError, match=r"type `zlayer ship requirements\.txt` there"):
+        published(".")
+
+
+def test_a_library_that_makes_requests_is_no_server(project):
+    write("index.html")
+    Path("pdf.js").write_text('const http = require("http");\nhttp.request(url)')
+    assert "pdf.js" in published(".")
+
+
+@pytest.mark.parametrize("name", PRIVATE_FILES)
+def test_a_private_file_and_its_links_are_left_out_unless_it_is_included(project, capsys, name):
+    write("index.html", name)
+    assert (name in published("."), capsys.readouterr().err) == (True, "")
+    Path(name).write_bytes(PRIVATE_FILES[name])
+    assert name in published(".", include=(f"/{name}",))
+    Path("link.txt").symlink_to(name)
+    assert published(".") == ["index.html"]
+    assert name in capsys.readouterr().err
+
+
+PAGES = ("index.html", "members.html", "members/a.html", "members/b/index.html.gz", "membership.html")
+MEMBERS = {"members/a.html", "members/b/index.html.gz"}
 
 
 @pytest.mark.parametrize(
-    ("name", "text"), [*PRIVATE_FILES.items(), ("users.bak", "SQLite format 3\0"), ("prod.env", "A=b")]
+    ("file", "text", "left_out"),
+    [
+        ("_headers", "\ufeff/members/*\r\n  basic-auth: ann:a\r\n", {"members.html", *MEMBERS}),
+        ("_headers", "/*\n  A: b\nhttps://example.com/members/:name\n  Basic-Auth: ann:a", MEMBERS),
+        ("_headers", "/members/*\n  # Basic-Auth: ann:a", set()),
+        ("_redirects", "/members/b/ 200! Role=admin", {"members/b/index.html.gz"}),
+        ("members/.htaccess", "AuthType Basic\nRequire valid-user", MEMBERS),
+        ("members/.htaccess", "<Limit GET POST>\ndeny from all\n</Limit>", MEMBERS),
+        (".htaccess", '<IfModule a>\n<FilesMatch "^a\\.">\nRequire all denied\n</FilesMatch>', {"members/a.html"}),
+        (".htaccess", "<Files membership.*>\nRequire user ann\n</Files>\nRequire all granted", {"membership.html"}),
+        (".htaccess", "<LimitExcept GET>\nRequire valid-user\n</LimitExcept>", set()),
+    ],
 )
-def test_each_ship_names_a_private_file_of_a_site(project, capsys, name, text):
-    write("index.html", name)
-    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
-    assert not capsys.readouterr().err
-    Path(name).write_text(text)
-    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
-    assert f"visitors can read {name}" in capsys.readouterr().err
+def test_pages_whose_login_has_no_effect_are_left_out(project, file, text, left_out):
+    write(*PAGES)
+    Path(file).write_text(text)
+    assert set(PAGES) - set(published(".")) == left_out
 
 
-def test_an_example_or_a_database_in_the_output_of_a_build_stops_no_ship(project):
-    write("dist/index.html")
-    Path("dist/example.py").write_text("app = Flask(__name__)")
-    Path("dist/search.db").write_text("SQLite format 3\0")
-    assert "./dist" in source_of("dist").text
+@pytest.mark.parametrize(
+    ("endpoints", "is_published"),
+    [
+        ([{"auth": LOGIN}], True),
+        ([{}, {"path": "/members", "auth": LOGIN}], True),
+        ([{"allow": ("10.0.0.0/8",)}], True),
+        ([{"path": "/club", "strip_prefix": True, "auth": LOGIN}], True),
+        ([{"path": "/club", "strip_prefix": True}, {"path": "/members", "auth": LOGIN}], False),
+        ([{"auth": replace(LOGIN, open_paths=("/members",))}], False),
+        ([{"hosts": ("a.test",), "auth": LOGIN}, {"hosts": ("b.test",)}], False),
+        ([{"auth": LOGIN}, {"path": "/members"}], False),
+    ],
+)
+def test_such_pages_are_published_behind_the_endpoints_own_login(project, endpoints, is_published):
+    write(*PAGES)
+    Path("_headers").write_text("/members/*\n  Basic-Auth: ann:a")
+    names = published(".", *(replace(PUBLIC, **fields) for fields in endpoints))
+    assert [name in names for name in ("members.html", *MEMBERS)] == [is_published] * 3
+
+
+@pytest.mark.parametrize(("file", "text"), [("_headers", "/*\n Basic-Auth: a:b"), (".htaccess", "#\nRequire user a")])
+def test_a_login_without_effect_at_the_start_page_stops_the_ship(project, file, text):
+    write(*PAGES)
+    Path(file).write_text(text)
+    with pytest.raises(InvalidError, match=f"line 2 of {file} restricts the start page"):
+        published(".")
+    assert "index.html" in published(".", replace(PUBLIC, auth=LOGIN))
 
 
 KEYS = (
@@ -260,18 +339,14 @@ KEYS = (
 
 
 @pytest.mark.parametrize("seed", range(3 * len(KEYS)))
-def test_each_key_is_named_whatever_its_name_is(project, capsys, seed):
+def test_each_key_is_left_out_whatever_its_name_is(project, seed):
     choose, key = random.Random(seed).choice, KEYS[seed % len(KEYS)]
     names = [choose(["", "a/b/"]) + stem + choose(["", ".key.bak", ".txt", " (1)"]) for stem in ("deploy_key", "gh-ci")]
     write("index.html", *names)
     Path("index.html").write_text(f"<p>A key looks like this:<pre>\n{key}")
     for name in names:
         Path(name).write_text(choose(["", "\ufeff", "\n"]) + key, newline=choose(["\n", "\r\n"]))
-    with pytest.raises(InvalidError, match="would become public"):
-        source_of(".")
-    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
-    warnings = capsys.readouterr().err
-    assert [name for name in ("index.html", *names) if name in warnings] == names
+    assert published(".") == ["index.html"]
 
 
 def test_a_key_in_json_after_other_text_is_found_for_sites_and_images(project):
@@ -280,5 +355,4 @@ def test_a_key_in_json_after_other_text_is_found_for_sites_and_images(project):
         Path(name).write_text('# production\naccount: {"private_key": "-----BEGIN PRIVATE KEY-----"}')
     no_rules = SimpleNamespace(excludes=lambda _: False)
     assert sorted(AppFolder(project).list_private(no_rules)) == ["account.json", "settings.yaml"]
-    with pytest.raises(InvalidError, match=r"account\.json would become public \(also settings\.yaml\)"):
-        source_of(".")
+    assert published(".") == ["index.html"]

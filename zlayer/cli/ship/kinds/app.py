@@ -6,14 +6,13 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
-from zlayer.cli.output import printable
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new
 from zlayer.cli.ship.kinds import site
 from zlayer.cli.ship.kinds.kind import Reading
-from zlayer.cli.ship.private_files import KEY, SERVER, describe_others, find_private_files, list_visible_files
+from zlayer.cli.ship.private_files import SERVER, find_private_files, list_visible_files
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.apps.languages import BUILT_MARKERS, BY_MARKER, MAX_DEPTH, find_app_folders
-from zlayer.errors import InvalidError, NotFoundError
+from zlayer.errors import NotFoundError
 
 MARKERS = tuple(BY_MARKER)
 _INSTALLED = ("node_modules", "venv", "vendor")
@@ -22,16 +21,13 @@ _MAX_FOLDERS = 2000  # of one level
 
 def find_file(folder: Path, names: Collection[str]) -> str | None:
     """See `Kind`. A folder with a start page is a site, unless it has packages to install. A project with apps in its
-    folders is marked by itself, as ".".
-
-    Raises InvalidError if a new site would publish a key or the code of a server."""
+    folders is marked by itself, as "."."""
     marker = next((name for name in MARKERS if name in names), None)
     inner = _find_inner_apps(folder)
-    if page := site.find_file(folder, names):
+    if site.find_file(folder, names):
         if not re.search(rb'"(scripts|dependencies)"', read_if_exists(str(folder / "package.json")) or b""):
             if len(inner) > 1 and not site.is_published(folder) and _has_server(folder):
                 return "."  # the page is left over from the time before its front end
-            _check_site(folder, page, marker)
             return None
         if site.is_published(folder):
             return None
@@ -61,24 +57,6 @@ def _list_folders(parent: Path) -> list[Path]:
 
 def _has_server(folder: Path) -> bool:
     return SERVER in find_private_files(folder, list_visible_files(folder))
-
-
-def _check_site(folder: Path, page: str, marker: str | None) -> None:
-    found = find_private_files(folder, list_visible_files(folder))
-    if SERVER in found and site.find_project(folder).resolve() == folder.resolve():  # a build's output has no server
-        kind, remedy = SERVER, f"type `zlayer ship {marker}` to run the server"
-        if marker is None:
-            remedy = "ship the server's package.json, requirements.txt or go.mod, which you may have to write"
-    elif KEY in found:
-        kind, remedy = KEY, "move the key out of the folder"
-    else:
-        return
-    if not site.is_published(folder):
-        raise InvalidError(
-            f"{folder.absolute()} has both {page} and {kind}",
-            why=printable(f"in a static site, {found[kind][0]} would become public{describe_others(found[kind])}"),
-            fix=f"there, {remedy}; or publish all files: zlayer ship {page}",
-        )
 
 
 def read(reading: Reading) -> Source | None:
