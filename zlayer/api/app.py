@@ -11,6 +11,7 @@ from litestar.exceptions import HTTPException
 from zlayer.api.auth.authentication import Authenticator
 from zlayer.api.auth.authorization import authorize
 from zlayer.api.deps import DEPENDENCIES, ServerDeps, provided
+from zlayer.api.json_request import JsonRequest
 from zlayer.api.lazy_router import LazyRouter
 from zlayer.api.middleware import ApiMiddleware
 from zlayer.api.openapi import ApiDocument, get_document
@@ -136,6 +137,7 @@ def _build_litestar(routes: Sequence[Any], max_body_bytes: int) -> Litestar:
         dependencies=INJECTED,
         before_request=_before_route,
         exception_handlers={Exception: problem_response},
+        request_class=JsonRequest,
         request_max_body_size=max_body_bytes,
         openapi_config=None,  # replaced by zlayer.api.openapi
         logging_config=None,

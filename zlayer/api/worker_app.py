@@ -7,6 +7,7 @@ from litestar.exceptions import HTTPException
 
 from zlayer.api.auth.authentication import Authenticator
 from zlayer.api.deps import NodeDeps, provided
+from zlayer.api.json_request import JsonRequest
 from zlayer.api.middleware import ApiMiddleware
 from zlayer.api.problems import problem_response
 from zlayer.api.routes.backups import confirm_state
@@ -49,6 +50,7 @@ def create_worker_app(own_node: NodeDeps, limits: ApiLimits) -> ApiMiddleware:
         dependencies={"own_node": provided(own_node), "streams": provided(streams)},
         before_request=check_node,
         exception_handlers={Exception: handle_error},
+        request_class=JsonRequest,
         request_max_body_size=limits.max_body_bytes,
         openapi_config=None,
         logging_config=None,

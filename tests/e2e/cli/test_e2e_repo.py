@@ -1,6 +1,7 @@
 """`zlayer repo`, with a bare repository behind OpenSSH."""
 
 import json
+import random
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -77,6 +78,14 @@ def list_warnings(node: Instance) -> list[dict]:
 
 def run_in_web(node: Instance, script: str) -> str:
     return node.zlayer("exec", "shop/web", "--", "/bin/busybox", "sh", "-c", script).stdout.strip()
+
+
+def test_too_large_input_is_refused_with_its_limit(node: Instance) -> None:
+    env_file = f"A={random.Random(1).randbytes(255 << 9).hex()}"
+    for more, limit in (({"env_file": env_file}, b"256 KiB"), ({"hosts": ["a.example.com"] * 51}, b"50 hosts")):
+        body = json.dumps({"name": "shop", "compose": COMPOSE} | more)
+        refused = node.api("POST", "/api/v1/repos/pasted", body)
+        assert (refused.status, limit in refused.body) == (413, True), refused.body
 
 
 def test_a_compose_project_is_added_at_a_terminal_and_follows_its_pushes(

@@ -20,6 +20,12 @@ from zlayer.node.runtime import ExecResult
 LIST = "/api/v1/deployments"
 
 
+async def test_a_body_with_too_many_levels_is_refused(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api:
+        nested = await api.request("POST", LIST, b"[" * 200_000, {"Content-Type": "application/json"})
+        assert (nested.status, "nested too deeply" in nested.json["message"]) == (400, True)
+
+
 async def test_an_empty_list_is_an_empty_array(tmp_path: Path) -> None:
     async with serving(tmp_path) as api:
         answer = await api.get(LIST)

@@ -87,7 +87,7 @@ class JoinApp:
                 raise TooLargeError(f"a join request has at most {MAX_BODY_BYTES} bytes")
         try:
             return msgspec.json.decode(body, type=kind)
-        except (msgspec.MsgspecError, ValueError) as exc:
+        except (msgspec.MsgspecError, ValueError, RecursionError) as exc:
             raise InvalidError("this is not a join request", why=str(exc), fix="zlayer join TOKEN") from exc
 
 

@@ -13,9 +13,17 @@ from zlayer.control.repos.deployed import read_deployed
 from zlayer.control.repos.follow_core import is_listed, next_number
 from zlayer.control.repos.requests_core import check_addition, check_env_file, check_paste, find_same, name_folder
 from zlayer.control.repos.state_core import describe_repo, describe_run, find_repo_problems
-from zlayer.errors import ConflictError, ForbiddenError, NotFoundError, NotServedError
+from zlayer.errors import ConflictError, ForbiddenError, NotFoundError, NotServedError, TooLargeError
 from zlayer.model.editions import FIRST_EDITION
-from zlayer.model.repos.api import AddRequest, AnswerRequest, PasteRequest, RepoView, RunOutput, RunRequest
+from zlayer.model.repos.api import (
+    MAX_FILE_BYTES,
+    AddRequest,
+    AnswerRequest,
+    PasteRequest,
+    RepoView,
+    RunOutput,
+    RunRequest,
+)
 from zlayer.model.repos.records import REPOS_EDITION, Caller, RepoRecord, Run, RunLog, Switch
 from zlayer.model.security.sealed import Sealer
 from zlayer.store import CLUSTER, Tables, WatchCache
@@ -235,6 +243,13 @@ class Repos:
         for _ in range(MAX_TRIES):
             repo = decide()
             guard = table.compare(self._cache.find(table, repo.id))
-            if await self._cache.write(self._tables, (guard,), (table.op_put(repo.id, repo),)):
-                return repo
+            try:
+                if await self._cache.write(self._tables, (guard,), (table.op_put(repo.id, repo),)):
+                    return repo
+            except TooLargeError as exc:
+                raise TooLargeError(
+                    f"the .env and the kept files of {repo.name} are too large",
+                    why=f"encrypted and compressed, they may have {MAX_FILE_BYTES >> 10} KiB together",
+                    fix="take large values out of the .env, and store them with: zlayer secret set",
+                ) from exc
         raise conflict_error("the repository")

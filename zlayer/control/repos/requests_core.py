@@ -1,7 +1,7 @@
 """Checks the requests that add a repository or a compose file. Pure."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from zlayer.convert import deployment_name
 from zlayer.errors import InvalidError, TooLargeError
@@ -33,7 +33,7 @@ def check_addition(request: AddRequest) -> Address:
         raise InvalidError("the file is outside of the repository", fix="give its path from the repository's top")
     if not 0 <= request.port <= 0xFFFF:
         raise InvalidError(f"{request.port} is not a port", fix="give one from 1 to 65535")
-    _check_hosts(*request.hosts, request.server_host)
+    _check_hosts(request.hosts, request.server_host)
     check_env_file(request.env_file)
     return address
 
@@ -41,7 +41,7 @@ def check_addition(request: AddRequest) -> Address:
 def check_paste(request: PasteRequest) -> None:
     """Raises InvalidError."""
     _check_name(request.name)
-    _check_hosts(*request.hosts, request.server_host)
+    _check_hosts(request.hosts, request.server_host)
     check_env_file(request.env_file)
     if not request.compose.strip():
         raise InvalidError("the compose file is empty", fix="paste the text of compose.yaml")
@@ -76,6 +76,9 @@ def _check_name(name: str) -> None:
         raise InvalidError(f"{name[:70]!r} cannot be the name of a deployment", why=why, fix="choose one like my-shop")
 
 
-def _check_hosts(*hosts: str) -> None:
-    if len(hosts) > _MAX_HOSTS or not all(map(_HOST.fullmatch, hosts)):
+def _check_hosts(hosts: Collection[str], server_host: str) -> None:
+    if len(hosts) > _MAX_HOSTS:
+        fix = "write the others in the deployment file, or use a wildcard such as *.example.com"
+        raise TooLargeError(f"a request can name at most {_MAX_HOSTS} hosts, and this one has {len(hosts)}", fix=fix)
+    if not all(map(_HOST.fullmatch, (*hosts, server_host))):
         raise InvalidError("these are not names of hosts", fix="give a name like shop.example.com")
