@@ -29,7 +29,7 @@ from zlayer.spec.expand.compose import COMPOSE_FIELD
 from zlayer.spec.expand.databases import DATABASE_FIELDS, ENGINES
 from zlayer.spec.expand.environments import ENVIRONMENTS_FIELD
 from zlayer.spec.expand.file import EXPAND_FIELD
-from zlayer.spec.expand.references import restore_references
+from zlayer.spec.expand.references import has_evident_reference, list_expandable, restore_references
 from zlayer.spec.expand.release import RELEASE_FIELD
 from zlayer.spec.fields_endpoint import ENDPOINT
 from zlayer.spec.fields_image import IMAGE
@@ -737,7 +737,9 @@ class _DeploymentTable(Table):
         assert isinstance(value, Deployment)  # noqa: S101  # the record type of this table
         written = cast(dict[str, Any], super().write(value))
         if not value.generated:
-            return written
+            services = written.pop("services")
+            expand = {"expand": False} if _has_literal_reference(value) else {}
+            return {**written, **expand, "services": services}
         restore = partial(restore_references, deployment=value.name, generated=frozenset(value.generated))
         for service in written["services"].values():
             service["env"] = {name: restore(text, is_variable=True) for name, text in service["env"].items()}
@@ -745,6 +747,16 @@ class _DeploymentTable(Table):
                 file["content"] = restore(file["content"], is_variable=False)
         services = written.pop("services")
         return {**written, "expand": True, "services": services}
+
+
+def _has_literal_reference(deployment: Deployment) -> bool:
+    """Return whether a text would be replaced in a file that does not mention `expand`."""
+    services = deployment.services
+    return any(
+        has_evident_reference(text, services, is_variable=is_variable)
+        for service in services.values()
+        for text, is_variable in list_expandable(service)
+    )
 
 
 DEPLOYMENT = _DeploymentTable(

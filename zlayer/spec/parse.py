@@ -19,7 +19,7 @@ from zlayer.spec.expand.environments import (
     report_unknown,
     written_indexes,
 )
-from zlayer.spec.expand.file import check_expanded_size, expand_file, uses_references
+from zlayer.spec.expand.file import check_expanded_size, choose_expansion, expand_file
 from zlayer.spec.expand.nodes import text_of
 from zlayer.spec.expand.release import written_path
 from zlayer.spec.fields_service import DEPLOYMENT
@@ -177,11 +177,12 @@ def _read_file(
     if text:
         report.error(root.index, (), text, fix)
         return None
-    app, has_references = text_of(root, "deployment"), uses_references(root, report)
+    app = text_of(root, "deployment")
+    expansion = choose_expansion(root, report)
 
     def read(file: Mapping, own: Report) -> Draft:
-        expanded = expand_file(file, app, own, has_references=has_references)
-        draft = _read(expanded.root, own, folder, error_pages, has_references=has_references)
+        expanded = expand_file(file, app, own, expansion)
+        draft = _read(expanded.root, own, folder, error_pages, has_references=expansion == "all")
         draft.filled["generated"] = expanded.generated
         if expanded.release_jobs:
             own.move(partial(written_path, owners=expanded.release_jobs))

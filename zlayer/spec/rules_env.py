@@ -4,7 +4,7 @@ import re
 
 from zlayer.model.text_references import has_references, remove_references
 from zlayer.spec.document import Mapping, Sequence
-from zlayer.spec.expand.references import OPT_IN, REFERENCE
+from zlayer.spec.expand.references import REFERENCE
 from zlayer.spec.mistakes import Report
 from zlayer.spec.tables import Draft
 
@@ -44,8 +44,8 @@ def check_env(service: Draft, report: Report, *, is_expanded: bool = False) -> N
             fix = f"write `$E:{variable[1]}` for the node's variable, or the value itself"
             is_reference = REFERENCE.fullmatch(variable.group()) is not None
             if is_whole and variable[1] == name:
-                report.error(index, path, text, f"{fix}; for a service's, {OPT_IN}" if is_reference else fix)
-            elif not is_reference:  # `warn_of_references` knows whether it names a service
+                report.error(index, path, text, fix)
+            elif not is_reference:  # it names no service, so it is meant for the program
                 report.warn(
                     index, path, text, fix if is_whole else "write the value itself, unless the program replaces it"
                 )

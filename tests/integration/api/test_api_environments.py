@@ -50,10 +50,22 @@ async def test_a_deploy_generates_each_secret_once_and_a_refused_one_none(tmp_pa
         assert values[0] != values[1]
         assert [(len(value[1]), value[1].isalnum()) for value in values] == [(50, True)] * 2
 
-        literal = await post(api, FILE.partition("environments")[0])
-        assert "expand: true" in literal.json["fix"]
+        assert (await post(api, FILE.partition("environments")[0])).status < 400
+        assert await api.secrets.read_values("shop/key") == values[0]
         inherited = await post(api, FILE.replace("$R:key", "$S:shop/key"), environment="staging")
         assert inherited.json["fix"] == "zlayer secret grant shop/key shop-staging"
+
+
+async def test_a_literal_key_of_a_running_app_is_replaced_only_after_a_yes(tmp_path):
+    plain = FILE.partition("environments")[0]
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        assert (await post(api, f"{plain}expand: false\n")).status == 201
+        refused = await post(api, plain)
+        assert (refused.status, "$$R:key" in refused.json["fix"], await secrets_of(api)) == (409, True, {})
+        assert (await post(api, plain.replace("$R:", "$$R:"))).status == 200
+        assert (await post(api, plain, accepts_losses=True)).status < 400
+        assert await secrets_of(api) == {"shop/key": ["shop"]}
 
 
 async def test_a_database_with_data_gets_no_generated_password(tmp_path):

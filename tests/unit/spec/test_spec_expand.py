@@ -117,22 +117,33 @@ def test_urls_of_other_services():
     assert env == {"A": "https://a.io:8443/api/v1", "B": "http://search:7700", "C": "a.io"}
 
 
-OLD_TEXTS = ["$R:key", "$R:", "$$R:key", "a$R:b", "${R:key}", "$${URL:web}", "${URL:web}", "${HOST:localhost}"]
+TEXTS = ["$R:key", "$R:", "$$R:key", "a$R:b", "${R:key}", "$${URL:web}", "${URL:web}", "${HOST:localhost}"]
 
 
-@pytest.mark.parametrize("text", OLD_TEXTS)
-def test_a_file_without_new_keys_keeps_its_texts(text):
+@pytest.mark.parametrize(
+    ("text", "top"),
+    [*((text, "expand: false") for text in TEXTS), ("a$R:b", ""), ("${HOST:localhost}", ""), ("$${URL:other}", "")],
+)
+def test_a_text_that_is_no_reference_stays(text, top):
     result = parsed(
-        file(f"web: {{image: {{name: a}}, env: {{A: '{text}'}}, files: [{{target: /a, content: '{text}'}}]}}")
+        file(f"web: {{image: {{name: a}}, env: {{A: '{text}'}}, files: [{{target: /a, content: '{text}'}}]}}", top)
     )
     web = result.require().services["web"]
     assert (web.env["A"], web.files[0].content, web.filled, result.require().generated) == (text, text, (), ())
     assert read_again(result.require()) == result.require()
 
 
-def test_a_reference_that_is_not_replaced_gets_a_warning():
-    [warning] = parsed(file("web: {image: {name: a}, env: {KEY: $R:key, H: '${HOST:localhost}'}}")).warnings
-    assert (warning.line, warning.path, "expand: true" in warning.fix) == (4, "services.web.env.KEY", True)
+def test_references_need_no_key_in_the_file():
+    env = "{KEY: $R:key, TEXT: $$R:key, API: '${URL:api}/${R:path}', H: '${HOST:localhost}'}"
+    api = "api: {image: {name: a}, endpoints: [{name: http, protocol: http, port: 81}]}"
+    result = parsed(file(f"web: {{image: {{name: a}}, env: {env}}}\n{api}"))
+    assert result.require().services["web"].env == {
+        "KEY": "$S:shop/key",
+        "TEXT": "$R:key",
+        "API": "http://api:81/${S:shop/path}",
+        "H": "${HOST:localhost}",
+    }
+    assert (result.warnings, read_again(result.require())) == ((), result.require())
 
 
 def read_again(deployment):
@@ -249,7 +260,7 @@ IN_STAGING = "environments.staging.services.web"
         (A + "env: {A: '${URL:web}'}}", "expand: true", 4, "services.web.env.A", "has no endpoint"),
         (A + "env: {A: '$R:a/b'}}", "expand: true", 4, "services.web.env.A", "without a valid name"),
         (A + "env: {A: 'x$R:a'}}", "expand: true", 4, "services.web.env.A", "write ${R:NAME}"),
-        (A + "env: {HOST: '${HOST:web}'}}", "", 4, "services.web.env.HOST", "expand: true"),
+        (A + "env: {HOST: '${HOST:web}'}}", "", 4, "services.web.env.HOST", "has no public host"),
         ("db: {redis: 7}", "expand: false", 5, "expand", "need it"),
         (A + "release: []}", "", 4, "services.web.release", "no command"),
         (A + "release: [a], rtype: job}", "", 4, "services.web.release", "only for rtype: service"),

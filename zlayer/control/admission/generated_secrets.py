@@ -5,18 +5,15 @@ from typing import TypeAlias
 
 from zlayer.control.changes import StoredState
 from zlayer.control.secrets.secrets_core import plan_generated
-from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
-from zlayer.model.security.secrets import SecretRecord, SecretValue, generated_prefix
+from zlayer.model.security.secrets import SecretRecord, SecretValue
 from zlayer.store import Compare, Operation, version_key
 
 Generate: TypeAlias = Callable[[SecretRecord], SecretValue]  # returns a sealed random value
 
 
-def find_new_secrets(stored: StoredState, asked: Deployment, before: Deployment | None) -> Sequence[SecretRecord]:
-    """Return the secrets that a deploy of `asked` creates. Raises InvalidError."""
-    if before is not None and before.generated and not asked.generated:
-        _check_still_expanded(asked, before)
+def find_new_secrets(stored: StoredState, asked: Deployment) -> Sequence[SecretRecord]:
+    """Return the secrets that a deploy of `asked` creates."""
     if not asked.generated:
         return ()
     existing = {key[0] for key in stored.cache.snapshot(stored.tables.secrets)}
@@ -35,18 +32,3 @@ def write_secrets(
         parts += [names.compare(stored.find(names, record.name)), names.op_put(record.name, record)]
         parts.append(values.op_put(key, generate(record)) if generate else values.op_delete(key))
     return parts
-
-
-def _check_still_expanded(asked: Deployment, before: Deployment) -> None:
-    """Raise InvalidError if the file has lost the key that made `$R:` a reference: its text would be the password."""
-    names = {name.removeprefix(generated_prefix(before.name)) for name in before.generated}
-    for service in asked.services.values():
-        texts = (*service.env.values(), *(file.content or "" for file in service.files))
-        for name in names:
-            if any(text == f"$R:{name}" or f"${{R:{name}}}" in text for text in texts):
-                raise InvalidError(
-                    f"{service.name} would get the text $R:{name} in the place of its generated secret",
-                    where=f"services.{service.name}",
-                    why="$R: is replaced only in a file with `expand`, `environments`, `release` or a database",
-                    fix="write `expand: true` at the top of the file",
-                )

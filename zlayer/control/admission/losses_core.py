@@ -16,9 +16,11 @@ from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.model.databases import OWN_FOLDERS
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
+from zlayer.model.security.secrets import generated_prefix
 from zlayer.model.storage.database_ports import ENGINE_PORTS, database_name
 from zlayer.model.storage.volumes import IMAGE_VOLUMES
 from zlayer.model.storage.written_data import Engine
+from zlayer.spec.expand.references import list_literal_secrets
 
 
 def find_spec_losses(
@@ -41,6 +43,25 @@ def _find_harms(
     else:
         yield from _find_empty_starts(before, after, stored)
         yield from find_moved_data(before, after, stored)
+        yield from _find_replaced_literals(before, after)
+
+
+def _find_replaced_literals(before: Deployment, after: Deployment) -> Iterator[Loss]:
+    """Yield each generated secret whose reference a service has as its value. It may have encrypted data with that."""
+    prefix = generated_prefix(after.name)
+    for service in before.services.values():
+        successor = after.services.get(service.name)
+        kept = set(list_literal_secrets(successor)) if successor is not None else set()
+        for name in sorted(set(list_literal_secrets(service)) - kept):
+            if prefix + name in after.generated:
+                yield Loss(
+                    kind="service",
+                    name=service.name,
+                    what=f"{service.name} has the text $R:{name} as a value, and would get a random one: it could no "
+                    "longer read what it has encrypted or signed with that text",
+                    fix=f"to keep the text, which is no secret, write a second $ before it: $$R:{name}",
+                    confirmed_by="accepts_losses",
+                )
 
 
 def _find_removals(before: Deployment, after: Deployment) -> Iterator[Loss]:

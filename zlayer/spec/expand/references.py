@@ -1,13 +1,13 @@
 """Expands `$R:NAME`, `${R:NAME}`, `${URL:SERVICE}` and `${HOST:SERVICE}` in `env` and in the content of `files`.
 
-Earlier releases passed these texts to the container, and Spring reads `${HOST:localhost}` as a variable with a default.
-So they are references only in files that no earlier release accepted: see `uses_references` in file.py.
+Spring reads `${HOST:localhost}` as a variable with a default. So in a file that does not ask for references, a text
+that names no service of the file stays as it is: see `choose_expansion` in file.py.
 """
 
 import re
 from collections.abc import Callable, Collection, Iterator
 
-from zlayer.model.deployment import HTTP_PROTOCOLS
+from zlayer.model.deployment import HTTP_PROTOCOLS, Service
 from zlayer.model.edge.static import DEFAULT_PORT
 from zlayer.model.security.certificates import service_host
 from zlayer.model.security.secrets import generated_prefix
@@ -27,7 +27,6 @@ _SCHEME = re.compile(r"(jdbc:)?[a-z][a-z0-9+._-]{0,40}")  # RFC 3986 section 3.1
 _MAX_ADDED_CHARS = 1 << 20  # by all URLs and hosts of a deployment: a short file must not fill the memory
 _SCHEMES = {"websocket": "ws"}
 _USUAL_PORTS = {"http": "80", "ws": "80", "https": "443"}
-OPT_IN = "write expand: true at the top of the file to replace it"
 
 
 class _ReferenceError(Exception):
@@ -37,8 +36,9 @@ class _ReferenceError(Exception):
 class References:
     """Expands the references of one deployment. `generated`: the secrets that `$R:` has named so far."""
 
-    def __init__(self, deployment: str, services: Mapping, report: Report) -> None:
-        """`services`: with expanded databases."""
+    def __init__(self, deployment: str, services: Mapping, report: Report, *, is_strict: bool) -> None:
+        """`services`: with expanded databases. `is_strict`: a text that only resembles a reference is a mistake."""
+        self._is_strict = is_strict
         self.generated: set[str] = set()
         self._deployment = deployment
         self._services = maps_of(services)
@@ -70,6 +70,8 @@ class References:
             return f"$S:{self._secret(text[3:])}"
         if _WHOLE.match(text):
             return self._expand_inside(text[1:])
+        if not self._is_strict:
+            return self._expand_inside(text)
         if _INSIDE_TEXT.search(text):
             raise _ReferenceError("found $R: inside a longer text, where it is not replaced", "write ${R:NAME} there")
         if (bare := _WITHOUT_BRACES.fullmatch(text)) and bare[2] in self._services:
@@ -77,7 +79,12 @@ class References:
         return self._expand_inside(text)
 
     def _expand_inside(self, text: str) -> str:
-        return REFERENCE.sub(lambda match: match[0][1:] if match["escape"] else self._value(match), text)
+        return REFERENCE.sub(self._replace, text)
+
+    def _replace(self, match: re.Match[str]) -> str:
+        if not (self._is_strict or _is_evident(match, self._services)):
+            return match[0]
+        return match[0][1:] if match["escape"] else self._value(match)
 
     def _value(self, match: re.Match[str]) -> str:
         kind, name = match["kind"], match["name"]
@@ -161,19 +168,28 @@ def _database_form(name: str, address: Address | None, form: str) -> str:
     return address.part(form[1:])
 
 
-def warn_of_references(services: Mapping, report: Report) -> None:
-    """Warn of texts that are meant as references, in a file whose references are not expanded."""
-    for name, service in maps_of(services).items():
-        for node, path in _texts(service):
-            kinds = (
-                match["kind"]
-                for match in REFERENCE.finditer(node.text)
-                if match["kind"] == "R" or _service_in(match["kind"], match["name"]) in services.entries
-            )
-            if kind := "R" if path[0] == "env" and node.text.startswith("$R:") else next(kinds, ""):
-                form = "$R:" if kind == "R" else f"${{{kind}:…}}"
-                text = f"{form} is not replaced in this file: the container gets this text literally"
-                report.warn(node.index, ("services", name, *path), text, OPT_IN)
+def _is_evident(match: re.Match[str], services: Collection[str]) -> bool:
+    return match["kind"] == "R" or _service_in(match["kind"], match["name"]) in services
+
+
+def has_evident_reference(text: str, services: Collection[str], *, is_variable: bool) -> bool:
+    """Return whether a file that does not mention `expand` changes this text."""
+    is_whole = is_variable and _WHOLE.match(text) is not None
+    return is_whole or any(_is_evident(match, services) for match in REFERENCE.finditer(text))
+
+
+def list_expandable(service: Service) -> list[tuple[str, bool]]:
+    """Return the texts in which a file can have references, each with whether it is a variable's value."""
+    contents = [(file.content, False) for file in service.files if file.content]
+    return [*((text, True) for text in service.env.values()), *contents]
+
+
+def list_literal_secrets(service: Service) -> Iterator[str]:
+    """Yield the name after each `$R:` that the service's containers get as text."""
+    for text, is_variable in list_expandable(service):
+        if is_variable and text.startswith("$R:"):
+            yield text[3:]
+        yield from (match["name"] for match in REFERENCE.finditer(text) if match["kind"] == "R")
 
 
 def restore_references(text: str, deployment: str, generated: Collection[str], *, is_variable: bool) -> str:
