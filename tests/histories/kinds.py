@@ -7,6 +7,7 @@ kind to another, and pause rollouts. Images are not built. After each command, t
 2. A refused command changes nothing, and names the place or the option.
 3. No changed variable continues a paused rollout.
 4. No output, event or revision has a value of `zlayer env set`, or a sender's secret.
+5. No undo and no colleague's old `.env` brings a replaced key back, except the undo of the revision that replaced it.
 """
 
 import asyncio
@@ -47,6 +48,7 @@ FILES = {
 }
 OWN_NAMES = ("SEARCH_KEY", "QUEUE")  # the app reads these itself; a later compose file inserts the first one
 DOTENV = ("SMTP_PASSWORD", "STRIPE_SECRET", "HOOK_KEY", "DSN_PASSWORD", "REGION", "DOMAIN")
+KEYS = ("SMTP_PASSWORD", "STRIPE_SECRET", "HOOK_KEY", "DSN_PASSWORD", *OWN_NAMES)
 INSERTED = (*DOTENV, "LOG_LEVEL", "SENTRY_DSN", "VERBOSE", "PASSED")
 ODD_ENDS = ("", "", "", " $$ ${S:x}", "/+=", "\u00e4\"'")
 HIDDEN = re.compile(r"(?:stored|password|secret|hook_key)-\d{4}")
@@ -85,13 +87,16 @@ class History:
         self._first_dotenv = dict(self._dotenv)  # a colleague still has it
         self._asked: dict[str, str] = {}  # by `env set`, and not replaced since
         self._named: set[str] = set()  # those of OWN_NAMES that were set with --service
+        self._held: set[str] = set()  # the values of KEYS that a container has had
         self._log: list[str] = []
         self.counts: Counter[str] = Counter()
 
     def run(self) -> None:
         """Raises AssertionError with the number of the rule and the commands' output."""
         anywhere = (self._set_own, self._set_own, self._remove_own, self._change_kind, self._ship_clone, self._pause)
+        anywhere += (self._undo_far,)
         in_compose = (self._set_inserted,) * 4 + (self._ship_former, self._ship_new, self._insert_own, self._set_tag)
+        in_compose += (self._replace_by_ship,)
         try:
             with mock.patch.object(ImageBuilds, "build_and_send", _name_images):
                 self._laptop.write({".gitignore": ".env\n"})
@@ -177,11 +182,37 @@ class History:
         colleague.write({".env": _write_dotenv(self._dotenv | former)})
         self._type("ship", "--detach", "--yes", sender=colleague)
 
-    def _ship_new(self) -> None:
-        name = self._random.choice(DOTENV)
+    def _ship_new(self, name: str = "") -> None:
+        name = name or self._random.choice(DOTENV)
         self._dotenv[name] = self._new(name)
         self._asked.pop(name, None)
         self._ship()
+
+    def _replace_by_ship(self) -> None:
+        """The laptop ships a new key, and a colleague then the former one."""
+        name = self._random.choice([name for name in KEYS if name in DOTENV])
+        former = self._dotenv[name]
+        self._ship_new(name)
+        colleague = self._laptop.clone(self._new("colleague"))
+        colleague.write({".env": _write_dotenv(self._dotenv | {name: former})})
+        result = self._type("ship", "--detach", "--yes", sender=colleague, code=None)
+        assert result.code == 0 or f"your {name} has a former value" in result.said, "rule 2"
+        self._check_replaced()
+        self.counts["former key"] += 1
+
+    def _undo_far(self) -> None:
+        """Return to a version before the last ship, perhaps just after a key was replaced."""
+        self._ship()
+        self._check()
+        shipped = self._server.revision(self._name)
+        if self._random.random() < 0.5:
+            (self._set_inserted if self._is_compose else self._set_own)()
+            self._check()
+        earlier = [number for number in self._server.list_revisions(self._name) if number < shipped]
+        self._type("rollout", "undo", self._name, "--to", str(self._random.choice(earlier)), "--yes")
+        self._check_replaced()
+        self._ship()
+        self.counts["undone"] += 1
 
     def _insert_own(self) -> None:
         """A commit names a stored key in the compose file. No `.env` has it."""
@@ -277,7 +308,20 @@ class History:
         own = (one for one in allocations if one.deployment == self._name and service in ("", one.service))
         return [one for one in own if one.desired == "running" and one.draining_since is None]
 
+    def _list_keys(self) -> set[str]:
+        """Return the present values of KEYS, without their odd ends."""
+        values = self._dotenv | self._asked
+        return {found[0] for name in KEYS if (found := re.match(r"\w+-\d{4}", values.get(name, "")))}
+
+    def _check_replaced(self) -> None:
+        revisions = self._server.list_revisions(self._name)
+        replaced = self._held - self._list_keys()
+        for service in revisions[max(revisions)].spec.services.values():
+            env = str(self._server.env_of(service))
+            assert not (returned := [key for key in replaced if key in env]), f"rule 5: {service.name} has {returned}"
+
     def _check(self) -> None:
+        self._held |= self._list_keys()
         server, name = self._server, self._name
         server.call(server.plane.until(lambda: server.plane.deployments.get(name).status == "ready"))
         revisions = server.list_revisions(name)

@@ -9,7 +9,8 @@ from rig.seeds import choose_seed
 
 from histories.kinds import History
 from zlayer.api.routes import deploy_checks
-from zlayer.control.secrets import variable_changes_core, variables_core
+from zlayer.control.admission import revisions
+from zlayer.control.secrets import secrets_core, variable_changes_core, variables_core
 from zlayer.model.records import RolloutRecord
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -51,6 +52,14 @@ def choose_receivers_by_the_image(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(variables_core, "_has_default_variable", lambda *_: False)
 
 
+def restore_each_value_of_a_revision(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(revisions, "with_kept_values", lambda earlier, *_: earlier.spec)
+
+
+def let_the_last_sender_win(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(deploy_checks, "Givers", lambda taken_back, _: secrets_core.Givers(taken_back))
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "rule"),
@@ -59,6 +68,8 @@ def choose_receivers_by_the_image(patch: pytest.MonkeyPatch) -> None:
         (take_each_value_of_a_sender_as_new, "1"),
         (forget_the_pause, "3"),
         (choose_receivers_by_the_image, "1"),
+        (restore_each_value_of_a_revision, "5"),
+        (let_the_last_sender_win, "5"),
     ],
 )
 def test_the_rules_find_a_fault(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault, rule) -> None:

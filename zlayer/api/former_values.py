@@ -51,6 +51,20 @@ async def list_former_values(deps: ServerDeps, state: VariableState, name: str) 
     return values
 
 
+async def list_replaced_values(deps: ServerDeps, state: VariableState, name: str) -> list[str]:
+    """Return the senders' values of a name in the revisions that have an older version of its secret. A value that a
+    rollback has dropped is not among them."""
+    uses = [
+        use
+        for use in state.former_uses.get(name, ())
+        for secret in _list_secrets(use, name) & state.secrets.keys()
+        if use.service.secrets.get(secret, 0) < state.secrets[secret].version
+    ]
+    kept = await _read_secrets(deps, uses, name)
+    reads = ((use, partial(_read_version, kept, use.service.secrets)) for use in uses)
+    return [value for use, read in reads for value in list_given_values([use], name, read)]
+
+
 async def read_given(
     deps: ServerDeps,
     spec: Deployment,

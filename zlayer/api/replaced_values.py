@@ -4,12 +4,12 @@ That secret is named after a variable, so an edit of the compose file can give t
 former value. The name's stored variable then gets the operator's value. A place that no stored value reaches refuses.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
-from zlayer.api.former_values import hash_former_values, read_given, read_secret
+from zlayer.api.former_values import hash_former_values, list_replaced_values, read_given, read_secret
 from zlayer.base.redact import is_secret_name
 from zlayer.control.secrets.inserted_changes_core import describe_variable, find_left_secret
 from zlayer.control.secrets.insertions_core import describe_place, hash_value, is_in_reserve, list_words
@@ -27,19 +27,53 @@ async def keep_replaced_values(
     deps: ServerDeps, spec: Deployment, origins: Origins | None, sent: Mapping[str, str]
 ) -> dict[str, StagedSecret]:
     """Return the variables that a deploy stores, by name. `sent`: its values of secrets. Raises ConflictError."""
-    record = deps.admission.find_record(spec.key)
-    if origins is None or origins.insertions is None or record is None or record.deleting:
+    if (states := _read_states(deps, spec, origins)) is None:
         return {}
-    if not treatment_of(record.spec).has_own_settings or VariableOwner.of(record.spec) != VariableOwner.of(spec):
-        return {}
-    before = deps.admission.read_variables(spec.name, "")
-    after = msgspec.structs.replace(before, specs=[spec], origins={spec.key: origins})
+    before, after = states
     staged = {}
-    for name in after.uses if before.can_insert else ():
+    for name in after.uses:
         await _check_fixed_places(deps, before, after, name, sent)
         if (secret := await _stage_left_value(deps, before, after, name, sent)) is not None:
             staged[name] = secret
     return staged
+
+
+async def check_senders_keys(
+    deps: ServerDeps, spec: Deployment, origins: Origins | None, sent: Mapping[str, str], protected: Collection[str]
+) -> None:
+    """Raise ConflictError if the secrets that a deploy stores have a key which another sender has replaced.
+
+    A secret cannot simply keep its value if the key is only a part of it. `protected`: see `keep_replaced_values`.
+    """
+    if not sent or (states := _read_states(deps, spec, origins)) is None:
+        return
+    before, after = states
+    for name in filter(is_secret_name, sorted(after.uses.keys() & before.uses.keys())):
+        has_stored_value = before.find_stored(name) is not None and name not in before.specs[0].overridden
+        if has_stored_value or name in protected:
+            continue
+        present = await read_given(deps, before.specs[0], before.uses[name], name, before.secrets, {})
+        changed = set(await read_given(deps, spec, after.uses[name], name, after.secrets, sent)).difference(present)
+        if present and changed and changed.intersection(await list_replaced_values(deps, before, name)):
+            raise ConflictError(
+                f"your {name} has a former value, which a later deploy has replaced",
+                why=f"{list_words(use.words for use in after.uses[name])} would get it back",
+                fix=f"write the present value in .env. For the former one: zlayer env set {after.owner.words} {name}",
+            )
+
+
+def _read_states(
+    deps: ServerDeps, spec: Deployment, origins: Origins | None
+) -> tuple[VariableState, VariableState] | None:
+    """Return the variables of a deployed compose project before and after a deploy."""
+    record = deps.admission.find_record(spec.key)
+    if origins is None or origins.insertions is None or record is None or record.deleting:
+        return None
+    if not treatment_of(record.spec).has_own_settings or VariableOwner.of(record.spec) != VariableOwner.of(spec):
+        return None
+    before = deps.admission.read_variables(spec.name, "")
+    after = msgspec.structs.replace(before, specs=[spec], origins={spec.key: origins})
+    return (before, after) if before.can_insert else None
 
 
 async def _stage_left_value(

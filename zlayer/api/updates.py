@@ -13,6 +13,7 @@ from zlayer.api.preconditions import if_match
 from zlayer.api.routes.losses import check_restart, list_files_of_restart
 from zlayer.control.admission.revisions import Restart
 from zlayer.control.changes import check_revision
+from zlayer.control.replicas.deploy_order_core import find_releases
 from zlayer.data.updates.backups_core import plan_restart, with_digests
 from zlayer.data.updates.update_backups import MadeBackups
 from zlayer.model.deployment import Deployment
@@ -41,6 +42,15 @@ async def back_up(
     return await deps.data.update_backups.make(before.spec, after, has_run)
 
 
+async def find_sqlite_releases(deps: ServerDeps, spec: Deployment) -> tuple[str, ...]:
+    """Return `RevisionRecord.sqlite_releases`."""
+    sqlite = deps.data.sqlite
+    if sqlite is None or deps.admission.find_record(spec.key) is None:
+        return ()
+    jobs = (spec.services[release.service] for release in find_releases(spec.services))
+    return tuple([job.name for job in jobs if await sqlite.may_have_database(spec, job)])
+
+
 async def restart_services(
     request: Request[Any, Any, Any],
     deps: ServerDeps,
@@ -60,14 +70,21 @@ async def restart_services(
     made = await back_up(deps, record, with_digests(spec, plan.digests), is_skipped=no_backup)
     if made.ids:  # a deploy during the backups may have changed the images' names
         revision = record.revision
+    sqlite_releases = await find_sqlite_releases(deps, spec) if plan.releases else ()
     restarted = await deps.admission.restart_services(
         spec.name,
-        Restart(service=service, digests=plan.digests, releases=plan.releases, backups=made.ids),
+        Restart(
+            service=service,
+            digests=plan.digests,
+            releases=plan.releases,
+            sqlite_releases=sqlite_releases,
+            backups=made.ids,
+        ),
         if_revision=revision,
         by=caller_name(request),
         traceparent=request.headers.get("traceparent", ""),
     )
-    return Restarted(record=restarted, backups=made.ids, warnings=warnings + plan.warnings + made.warnings)
+    return Restarted(record=restarted, backups=made.ids, warnings=warnings + made.warnings)
 
 
 async def find_way_back(deps: ServerDeps, deployment: str) -> WayBack | None:

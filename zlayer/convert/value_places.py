@@ -1,9 +1,10 @@
 """Records where a converted project inserts each name: in entries of `env`, and in all other places."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
+from zlayer.base.redact import is_secret_name
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.password_secrets import list_secrets, list_texts
 from zlayer.convert.project import Project
@@ -39,7 +40,22 @@ def trace_insertions(
         kept = {name: found for name, found in former.places.items() if name not in project.variables.asked}
         places = {name: dict.fromkeys(found) for name, found in kept.items()} | places
     _check_required(project, drafts, places)
-    return Insertions(entries=entries, places={name: tuple(places[name]) for name in sorted(places)})
+    return Insertions(
+        entries=entries,
+        places={name: tuple(places[name]) for name in sorted(places)},
+        fixed=_hash_fixed_keys(places, scope),
+    )
+
+
+def _hash_fixed_keys(places: Mapping[str, Iterable[Place]], scope: Scope) -> dict[str, str]:
+    """Return `Insertions.fixed`. The revision shows these values, too; it does not show those of builds."""
+    hashes = {}
+    for name in sorted(filter(is_secret_name, places)):
+        value = scope.values.get(name)
+        is_shown = any(place.service and not place.secret and place.field != "build" for place in places[name])
+        if is_shown and value and not PLACEHOLDER.search(value):
+            hashes[name] = short_hash(name, value)
+    return hashes
 
 
 def _list_entries(

@@ -109,6 +109,7 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     sites: dict[str, SiteCheck] = {}  # by service, whose rollout does not finish until its entry is removed
     backups: dict[str, str] = {}  # by service: the ID of the backup that was made before this revision
     releases: tuple[str, ...] = ()  # of a restart: the jobs that it runs
+    sqlite_releases: tuple[str, ...] = ()  # the `release` jobs whose volumes had SQLite: their services stop first
     # The services and jobs whose program has started in the revision before this one, each with a time before that
     started_before: dict[str, float] = {}
     # It was current in a restored state. It may have been in use before the loss, so no automatic roll-back undoes it

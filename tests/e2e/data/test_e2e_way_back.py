@@ -129,9 +129,10 @@ def test_a_continuous_backup_gives_the_moment_before_the_job_without_the_field(n
     assert sql(node, "select count(*) from orders") == "500"
 
     push(node, layout, 3)
-    assert "a restart does not run web-release" in node.zlayer("restart", "shop/web").stderr
-    assert (variant_of(node, "web"), variant_of(node, "worker")) == ("3", "1")
-    assert sql(node, "select count(*) from information_schema.columns where column_name = 'note'") == "0"
+    node.zlayer("restart", "shop/web", timeout_s=300)
+    node.zlayer("rollout", "status", "shop")
+    assert (variant_of(node, "web"), variant_of(node, "worker")) == ("3", "3")
+    assert sql(node, "select count(*) from information_schema.columns where column_name = 'note'") == "1"
 
 
 @pytest.mark.long

@@ -169,15 +169,37 @@ def test_a_terminal_is_asked_before_a_secret_is_replaced(laptop: Sender, server:
     assert state(laptop) == before
     laptop.ship(exported={"TOKEN": "personal-1"}, answers="y\n")
     assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
-    laptop.ship()
-    assert server.env(laptop.name)["API_TOKEN"] == "birch-5521"
+    assert "your value was replaced" in laptop.ship()
+    assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
+
+
+def test_a_replaced_key_in_a_command_returns_only_by_the_undo_of_its_revision(laptop: Sender, server: Server) -> None:
+    def ship(key: str, version: int, code: int = 0) -> str:
+        keys = f"command: [run, '${{HOOK_KEY}}', '{version}']"
+        laptop.write(compose(keys) | {".env": f"HOOK_KEY={key}\n"})
+        said = laptop.ship("--yes", code=code)
+        server.call(server.plane.until(lambda: server.plane.deployments.get(laptop.name).is_settled))
+        return said
+
+    def undo(*words: str) -> tuple[int, str]:
+        code = laptop.type("rollout", "undo", laptop.name, *words).code
+        return code, server.service(laptop.name).command.args[1]
+
+    ship("leaked-1182", 1)
+    ship("fresh-7731", 1)
+    assert undo() == (0, "leaked-1182")
+    ship("fresh-7731", 1)
+    ship("fresh-7731", 2)
+    assert "`command` of web would get it back" in ship("leaked-1182", 3, code=1)
+    assert undo("--to", "1") == (2, "fresh-7731")
+    assert undo("--to", "1", "--yes") == (0, "leaked-1182")
 
 
 def test_a_rotated_secret_stays_after_many_rotations(laptop: Sender, server: Server) -> None:
     start(laptop)
     for number in range(25):
         server.call(server.plane.secrets.put(f"{laptop.name}-api-token", SecretRequest(text=f"rotated-{number}")))
-    assert "has replaced your value" in laptop.ship()
+    assert "your value was replaced" in laptop.ship()
     assert server.env(laptop.name)["API_TOKEN"] == "rotated-24"
 
 

@@ -11,6 +11,7 @@ from zlayer.control.replicas.deploy_order_core import (
     plan_order,
     with_order,
 )
+from zlayer.data.updates.backups_core import plan_restart
 from zlayer.spec import parse
 
 APP = "image: {name: app}"
@@ -90,11 +91,25 @@ def test_only_replaced_services_with_data_come_first() -> None:
     assert find_changed_with_data(after, before, ()) == ["db"]
 
 
-@pytest.mark.parametrize(("other", "count"), [("", 1), ("cache: {redis: 7}", 1), ("db: {postgres: 17}", 0)])
-def test_a_release_that_cannot_reach_the_volume_gets_a_warning(other: str, count: int) -> None:
-    warnings = read(f"web: {{{APP}, release: [python, migrate], {VOLUME}}}, {other}").warnings
-    fixes = [warning.fix for warning in warnings if "without the volume" in warning.text]
-    assert len(fixes) == count
-    for fix in fixes:
-        (step,) = read(f"web: {{{APP}, {fix.partition('instead: ')[2]}}}").require().services["web"].init.steps
-        assert step.action.argv == ("python", "migrate")
+@pytest.mark.parametrize(("other", "has_volumes"), [("", True), ("cache: {redis: 7}", True), ("db: {mysql: 9}", False)])
+def test_a_release_gets_the_volumes_unless_there_is_a_database_service(other: str, has_volumes: bool) -> None:
+    parsed = read(f"web: {{{APP}, release: [python, migrate], {VOLUME}}}, {other}")
+    services = parsed.require().services
+    assert services["web-release"].volumes == (services["web"].volumes if has_volumes else ())
+    assert not parsed.warnings
+
+
+def test_the_volume_of_each_replica_needs_a_step() -> None:
+    parsed = read(f"web: {{{APP}, release: [python, migrate], volumes: [{{name: a, target: /a, per_replica: true}}]}}")
+    assert parsed.require().services["web-release"].volumes == ()
+    [warning] = parsed.warnings
+    (step,) = read(f"web: {{{APP}, {warning.fix.partition('write: ')[2]}}}").require().services["web"].init.steps
+    assert step.action.argv == ("python", "migrate")
+
+
+@pytest.mark.parametrize(("digest", "releases"), [("sha256:new", ("web-release",)), ("", ())])
+def test_a_restart_that_takes_a_new_image_runs_its_release(digest: str, releases: tuple[str, ...]) -> None:
+    spec = read(f"{WEB}, worker: {{{APP}}}").require()
+    plan = plan_restart(spec, ["web"], {"web": digest})
+    assert plan.releases == releases
+    assert plan.digests == dict.fromkeys(spec.services if releases else ["web"], digest)

@@ -22,7 +22,7 @@ from zlayer.api.built_sites import check_built_sites
 from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
-from zlayer.api.replaced_values import keep_replaced_values
+from zlayer.api.replaced_values import check_senders_keys, keep_replaced_values
 from zlayer.api.returning_values import check_returning_values
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
@@ -30,10 +30,13 @@ from zlayer.api.routes.losses import (
     with_strict_upgrades,
 )
 from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
+from zlayer.api.updates import find_sqlite_releases
 from zlayer.config import ApiLimits
 from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, repository_of, with_consent
 from zlayer.control.admission.edits_core import inherit_settings, list_same_images
 from zlayer.control.admission.senders import Submission
+from zlayer.control.secrets.fixed_values_core import record_replaced
+from zlayer.control.secrets.secrets_core import Givers
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
@@ -102,7 +105,7 @@ async def check_deploy(
     if not is_plan:
         require_sent(unsent)
     if not is_plan and WRITTEN_DOCKERFILE in data.spec:
-        warnings += await check_built_sites(deps, spec, lambda: _parse_text(data, deps).require())
+        await check_built_sites(deps, spec, lambda: _parse_text(data, deps).require())
     spec, conflicts = await keep_conflicting_files(spec, deps)
     # The server adds the caller, so that no sender can agree for another one
     consents = {
@@ -113,15 +116,16 @@ async def check_deploy(
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
     taken_back = before.origins.given_secrets - data.origins.given_secrets if before.origins and data.origins else set()
-    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, taken_back)
+    givers = Givers(taken_back, before.origins.given_secrets - taken_back if before.origins else ())
+    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, givers)
     if data.secret_hashes:
-        secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
+        secrets |= await deps.secrets.compare(spec, data.secret_hashes, givers)
     sent = {secret.after.name: data.secrets[secret.after.name] for secret in staged}
     protected = await keep_replaced_values(deps, spec, data.origins, data.secrets)
     overridden = await find_overridden(deps, spec, data.origins, sent)
     submission = Submission(
         secrets=(*staged, *protected.values()),
-        origins=data.origins,
+        origins=record_replaced(spec.name, before.origins, data.origins),
         began_at=data.began_at,
         kept_from=data.kept_from,
         edits=data.edits,
@@ -130,14 +134,16 @@ async def check_deploy(
         overridden=tuple(name for name in overridden if name not in protected),
     )
     await check_returning_values(deps, spec, submission, sent)
+    await check_senders_keys(deps, spec, data.origins, sent, protected)
     warnings += deps.admission.variable_warnings(spec, submission)
     warnings += await warn_of_former_hosts(deps, spec)
     losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission, given_up=given_up)
     losses += tuple(conflicts.values())
     answered = None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec)
+    sqlite_releases = () if is_plan else await find_sqlite_releases(deps, spec)
     return CheckedDeploy(
         spec=spec,
-        submission=msgspec.structs.replace(submission, answered=answered),
+        submission=msgspec.structs.replace(submission, answered=answered, sqlite_releases=sqlite_releases),
         caller=caller,
         promotion=promotion,
         secrets=secrets,

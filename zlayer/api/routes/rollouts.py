@@ -18,13 +18,16 @@ from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.api.updates import find_way_back
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.control.changes import check_revision
+from zlayer.control.replicas.deploy_order_core import find_releases
+from zlayer.control.rollout.deployment_core import is_one_step_back
+from zlayer.control.secrets.fixed_values_core import find_returning
 from zlayer.control.secrets.variables_core import describe_undone
 from zlayer.data import Author
 from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails
 from zlayer.model.deployment import Deployment
-from zlayer.model.plan import PlanView, RevisionView, RolloutRequest, UndoRequest
-from zlayer.model.records import RevisionRecord
+from zlayer.model.plan import Loss, PlanView, RevisionView, RolloutRequest, UndoRequest
+from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.storage.updates import BackupProgress, WayBack
 
 Caller = Request[Any, Any, Any]
@@ -58,7 +61,7 @@ async def plan_undo(
     planned = deps.admission.preview_undo(name, to=to, limits=CallerLimits(limits_of(request)))
     await _require_images(deps, name, planned.record.restores or 0)
     plan = await asyncio.to_thread(describe_undo, deps.deployments.record(name), planned.record)
-    losses = await find_losses(deps, planned.record.spec, is_undo=True) if planned.is_changed else ()
+    losses = await _find_losses_of_undo(deps, planned.record) if planned.is_changed else ()
     return add_to_plan(plan, losses)
 
 
@@ -93,7 +96,7 @@ async def undo_revision(
     await _require_images(deps, name, to)
     planned = deps.admission.preview_undo(name, to=to, if_revision=revision, limits=limits)
     spec, restores, before = planned.record.spec, planned.record.restores, deps.deployments.record(name).spec
-    losses = await find_losses(deps, spec, is_undo=True) if planned.is_changed else ()
+    losses = await _find_losses_of_undo(deps, planned.record) if planned.is_changed else ()
     if planned.is_changed and not needs_upgrade(losses):  # data from before an upgrade has the passwords of that time
         await check_passwords(deps, spec)
     require_confirmation(losses, accepts_losses=accepts_losses, upgrades_data=restores_data, is_undo=True)
@@ -115,6 +118,15 @@ async def undo_revision(
     )
 
 
+async def _find_losses_of_undo(deps: ServerDeps, after: DeploymentRecord) -> tuple[Loss, ...]:
+    record = deps.deployments.record(after.spec.name)
+    history = {one.revision: one for one in deps.deployments.history(after.spec.name)}
+    origins = {number: one.origins for number, one in history.items()}
+    previous = origins.get(record.revision - 1) if is_one_step_back(record, history, after.restores or 0) else None
+    returning = find_returning(origins.get(after.restores or 0), origins.get(record.revision), previous)
+    return (*await find_losses(deps, after.spec, is_undo=True), *returning)
+
+
 def _skip_undo(deps: ServerDeps, name: str, if_revision: int | None) -> DeploymentDetails:
     record = deps.deployments.record(name)
     check_revision(record, name, if_revision)
@@ -126,10 +138,11 @@ def _skip_undo(deps: ServerDeps, name: str, if_revision: int | None) -> Deployme
 
 def _describe_job_files(before: Deployment, after: Deployment) -> tuple[str, ...]:
     """Return a warning for each job that fills a volume, as with static files. A rollback runs no job."""
+    releases = {release.service for release in find_releases(after.services)}
     return tuple(
         f"the files that {name} has written stay. To write the earlier ones: zlayer job run {after.name}/{name} --wait"
         for name, job in after.services.items()
-        if job.rtype == "job" and job.image != before.services.get(name, job).image
+        if job.rtype == "job" and job.image != before.services.get(name, job).image and name not in releases
         if any(volume.name and not volume.read_only for volume in job.volumes)
     )
 

@@ -36,14 +36,13 @@ from zlayer.control.admission.senders import (
 )
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
 from zlayer.control.rollout.attempts_core import list_started
-from zlayer.control.rollout.deployment_core import before_current, newly_good, why_no_undo
+from zlayer.control.rollout.deployment_core import before_current, is_one_step_back, newly_good, why_no_undo
 from zlayer.control.rollout.site_checks import plan_checks
+from zlayer.control.secrets.rollback_values_core import with_current_logins, with_kept_values
 from zlayer.control.secrets.secrets_core import (
     check_secrets,
-    login_secrets,
     restored_secrets,
     uses_older_version,
-    with_current_logins,
     with_version,
     with_versions,
 )
@@ -101,7 +100,8 @@ class Restart(msgspec.Struct, frozen=True, kw_only=True):
 
     service: str = ""  # empty: all
     digests: Mapping[str, str] = {}  # the images' current ones, by service; those of other services restart them, too
-    releases: tuple[str, ...] = ()  # see `RevisionRecord`, as for the next one
+    releases: tuple[str, ...] = ()  # see `RevisionRecord`, as for the next ones
+    sqlite_releases: tuple[str, ...] = ()
     backups: Mapping[str, str] = {}
 
 
@@ -147,7 +147,7 @@ def propose_revision(
     check_zones(asked, zones_of(secrets))
     check_providers(asked, {key[0] for key in stored.cache.snapshot(stored.tables.access_providers, partial=True)})
     spec = carry_over(asked, before.spec if before is not None else None)
-    new = find_new_secrets(stored, asked, before.spec if before is not None else None) if generate else ()
+    new = find_new_secrets(stored, asked) if generate else ()
     known = {name: record.value for name, record in secrets.items()} | {record.name: record for record in new}
     staged = submission.secrets if submission is not None else ()
     sent = write_staged(stored, staged) if generate != "plan" else ()
@@ -234,8 +234,7 @@ def accept_proposal(
     answer = AdmissionResult(record=record, is_changed=proposal.planned.record is not None, removed=removed)
     submission, sent, noted = proposal.submission, None, []
     if submission is not None and submission.edits:
-        revisions = stored.cache.snapshot(stored.tables.revisions).items()
-        kept = {one.value.revision: one.value for key, one in revisions if key[0] == record.spec.key}
+        kept = _read_history(stored, record)
         note = note or find_note(kept, submission.edits)
         edited = kept[submission.edits]
         submission = msgspec.structs.replace(submission, origins=edited.origins, file=edited.file)
@@ -297,7 +296,9 @@ def restart_services(
         by=by,
         why=why,
         trace=_trace_of(stored, record_after, traceparent),
-        submission=Submission(backups=restart.backups, releases=restart.releases),
+        submission=Submission(
+            backups=restart.backups, releases=restart.releases, sqlite_releases=restart.sqlite_releases
+        ),
     )
 
 
@@ -350,12 +351,11 @@ def restore_revision(
     """
     record = stored.deployment(deployment, if_revision).value
     check_not_deleting(record)
-    kept = {
-        revision.value.revision: _keep_logins(stored, revision.value, record)
-        for key, revision in stored.cache.snapshot(stored.tables.revisions).items()
-        if key[0] == record.spec.key
-    }
+    history = _read_history(stored, record)
+    kept = {number: _keep_values(stored, one, record, is_one_step=True) for number, one in history.items()}
     earlier = kept.get(to) if to else before_current(record, kept)
+    if to in history and not is_one_step_back(record, history, to):
+        earlier = _keep_values(stored, history[to], record, is_one_step=False)
     if earlier is None and to:
         numbers = ", ".join(map(str, sorted(kept)))
         raise NotFoundError(
@@ -401,7 +401,7 @@ def roll_back_revision(
     existing = _read_existing(stored, good.spec.key)
     if existing.record != record:
         return Change(answer=False)
-    failed, good = record.revision, _keep_logins(stored, good, record, has_failed=True)
+    failed, good = record.revision, _keep_values(stored, good, record, is_one_step=True, has_failed=True)
     why = add_revived(why, meaning.fix if meaning is not None else "", record.spec, good.spec)
     planned = plan_admission(
         good.spec, existing, stored.now, stored.config, rolled_back_from=failed, restores=good.revision, because=why
@@ -427,17 +427,28 @@ def roll_back_revision(
     )
 
 
-def _keep_logins(
-    stored: StoredState, earlier: RevisionRecord, record: DeploymentRecord, *, has_failed: bool = False
+def _read_history(stored: StoredState, record: DeploymentRecord) -> dict[int, RevisionRecord]:
+    revisions = stored.cache.snapshot(stored.tables.revisions).items()
+    return {one.value.revision: one.value for key, one in revisions if key[0] == record.spec.key}
+
+
+def _keep_values(
+    stored: StoredState,
+    earlier: RevisionRecord,
+    record: DeploymentRecord,
+    *,
+    is_one_step: bool,
+    has_failed: bool = False,
 ) -> RevisionRecord:
-    """Return the revision with the spec of `with_current_logins`."""
-    found = (
-        stored.find(stored.tables.secrets, name).value
-        for name in login_secrets(earlier.spec) | login_secrets(record.spec)
-    )
-    secrets = {secret.name: secret for secret in found if secret is not None}
-    spec = with_current_logins(earlier.spec, record.spec, secrets, has_failed=has_failed)
-    return msgspec.structs.replace(earlier, spec=spec)
+    """Return the revision with the secrets and stored variables that a rollback to it has."""
+    key = record.spec.key
+    secrets = {name[0]: secret.value for name, secret in stored.cache.snapshot(stored.tables.secrets).items()}
+    current = find_revision(stored, key, record.revision).value
+    spec = earlier.spec
+    if current is not None and earlier.revision != record.revision:
+        previous = find_revision(stored, key, record.revision - 1).value if is_one_step else None
+        spec = with_kept_values(earlier, current, previous, secrets, read_context(stored, record.spec, secrets))
+    return msgspec.structs.replace(earlier, spec=with_current_logins(spec, record.spec, secrets, has_failed=has_failed))
 
 
 def _restore_secrets(
@@ -600,6 +611,7 @@ def _revision_change(
             sites={} if submission.answered is None else plan_checks(tables, stored.cache, spec, submission.answered),
             backups=dict(submission.backups),
             releases=submission.releases,
+            sqlite_releases=submission.sqlite_releases,
             started_before=_list_started(stored, key),
         )
         writes.append(tables.deployments.op_put(key, record))

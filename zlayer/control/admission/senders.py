@@ -35,8 +35,9 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     answered: Mapping[str, int] | None = None  # statuses of sites before the deploy; None: no site is judged
     overridden: tuple[str, ...] | None = None  # see `Deployment`; None: this is no deploy of a file
     reclaimed: Collection[str] = ()  # the variables that `zlayer env set` gives a value, which is then the newest
-    backups: Mapping[str, str] = {}  # see `RevisionRecord`, as for the next one
+    backups: Mapping[str, str] = {}  # see `RevisionRecord`, as for the next ones
     releases: tuple[str, ...] = ()
+    sqlite_releases: tuple[str, ...] = ()
 
 
 class StaleSecretError(ConflictError):

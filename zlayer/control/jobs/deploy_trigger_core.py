@@ -2,7 +2,7 @@
 
 It does when a user deployed, and the job itself changed, or a service that waits for its completion. Restarts, new
 versions of secrets, undo and roll-backs create revisions too, but start no runs: a migration must not run again for
-them. The exception is a restart that names its `releases`.
+them. The exception is a restart that takes a new image, and names its `releases`.
 """
 
 from collections.abc import Mapping

@@ -215,6 +215,8 @@ class JobController:
             is_automatic = run.trigger in ("deploy", "schedule")
             ordered = self._gates.in_deploy_order(record, job.revisions, spec) if is_automatic else spec
             gate = self._gates.gate_for(run.deployment, ordered, run.created_at)
+            if gate.is_open and run.trigger == "deploy":
+                gate = self._gates.gate_for_release(record, job.revisions, job.name)
         if is_waiting and run.trigger == "deploy" and record.restores is not None and run.revision < record.revision:
             why_unwanted = why_unwanted or f"revision {run.revision} was taken back"
         if job.spec is None:

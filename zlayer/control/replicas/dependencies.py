@@ -22,6 +22,7 @@ from zlayer.control.replicas.deploy_order_core import (
     with_order,
 )
 from zlayer.control.replicas.readiness_core import is_ready
+from zlayer.control.replicas.release_stops_core import gate_of_stops, list_stops
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.deployment import Dependency, Service
@@ -69,6 +70,13 @@ class DependencyGates:
         changed = find_changed_with_data(services, good.spec.services if good else {}, with_image_volumes)
         scales = {name: self._cache.find(self._tables.scale, key, name).value for name in changed}
         return with_order(job, plan_order(services, [name for name, scale in scales.items() if scale and scale.wanted]))
+
+    def gate_for_release(self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], job: str) -> Gate:
+        """Return whether the services have stopped that must not run beside a deploy's run of this job."""
+        if not (services := list_stops(record, revisions).get(job)):
+            return OPEN
+        stats = read_reports(self._cache, self._tables)
+        return gate_of_stops(services, self._views_by_service(record.spec.key), stats, self._clock.now())
 
     def gate_for_attempt(self, allocation: Allocation, service: Service) -> Gate:
         """Return whether the next attempt of a replica may start. If another replica of the service is ready, the

@@ -132,6 +132,12 @@ def before_current(record: DeploymentRecord, revisions: Mapping[int, RevisionRec
     return max(different, key=lambda revision: revision.revision, default=None)
 
 
+def is_one_step_back(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], to: int) -> bool:
+    """Return whether an undo to revision `to` takes only the current revision back, as a plain undo does."""
+    steps = (before_current(record, revisions), revisions.get(record.revision - 1))
+    return to in revisions and any(step is not None and step.spec == revisions[to].spec for step in steps)
+
+
 def was_just_rolled_back(record: DeploymentRecord, now: float) -> bool:
     """Return whether zlayer has just taken a whole revision back. An operator's undo then probably means that one."""
     is_complete = record.rolled_back_reason is not None and not record.rolled_back_reason.kept

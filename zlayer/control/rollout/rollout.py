@@ -45,6 +45,7 @@ from zlayer.control.rollout.service_inputs import (
     read_startups,
     rollout_event,
     state_of_service,
+    stops_for_release,
 )
 from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.control.rollout.startup_core import Startup, others_of
@@ -212,7 +213,8 @@ class RolloutController:
         if gate.is_open and state.spec is not None:
             passwords = gate_of_passwords(snapshot.record.value, state.spec)
             gate = gate if passwords.is_open else passwords
-        state = msgspec.structs.replace(state, gate=gate, others=others_of(name, startups))
+        stops = gate.state == "waiting" and stops_for_release(snapshot, name, dependencies)
+        state = msgspec.structs.replace(state, gate=gate, stops_for_release=stops, others=others_of(name, startups))
         wants_canary_now = wants_canary(name, snapshot.record.value, snapshot.specs)
         next_step = apply_canary(
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now

@@ -61,6 +61,7 @@ from zlayer.model.allocation import AllocationView
 from zlayer.model.records import RolloutRecord
 
 _BROKEN_DISK = "the disk of its node does not work"
+_MIGRATED = "`release` migrates its SQLite database"
 _DRAINED = "its node is drained"  # reason for which a replica stops
 
 
@@ -259,6 +260,9 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
     failed = [view for view in groups.old if view.allocation.revision == state.rolled_back_from]
     if unplaced := [view for view in failed if view.allocation.node is None]:
         return stopping + [(view, _why_replaced(view, state)) for view in unplaced]
+    if state.stops_for_release:  # the successors have their images first, which shortens the interruption
+        are_prepared = goal == 0 or (bool(staying) and not any(_is_unprepared(view) for view in staying))
+        return stopping + [(view, _MIGRATED) for view in groups.old if are_prepared]
     is_blocked = must_wait(state, groups)  # new replicas may not start, so old ones must keep running
     if state.spec.update.strategy == "recreate":
         are_prepared = len(staying) == goal and not is_blocked and not any(_is_unprepared(view) for view in staying)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, evaluate_gate
 from zlayer.control.replicas.deploy_order_core import Order, with_order
 from zlayer.control.replicas.readiness_core import is_gone
+from zlayer.control.replicas.release_stops_core import list_stops
 from zlayer.control.rollout.broken_disk_core import is_abandoned
 from zlayer.control.rollout.deployment_core import find_last_spec, last_good, list_newer_services, stop_of
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
@@ -154,6 +155,15 @@ def gate_of_service(
     images = gate_of_images(state.service, missing, state.views, state.workload)
     # If the service may start, the gate of its dependencies has the reason
     return images if gate.is_open and not images.is_open else gate
+
+
+def stops_for_release(snapshot: DeploymentSnapshot, name: str, dependencies: Dependencies) -> bool:
+    """Return whether a `release` that has not ended needs the service's old replicas stopped."""
+    return any(
+        dependencies.jobs[job].outcome not in ("succeeded", "failed")
+        for job, services in list_stops(snapshot.record.value, snapshot.specs).items()
+        if job in dependencies.jobs and any(service.name == name for service in services)
+    )
 
 
 def rollout_event(state: ServiceState, rollout: RolloutRecord, now: float) -> Decision | None:

@@ -1,17 +1,18 @@
 """Decides which version of a secret a service uses, and who may use a secret. Pure; secret values never get here.
 
 A revision contains the versions of its secrets, as it contains the digests of its images: a new version is a change of
-the service like any other, and a roll-back restores the old value, except that of logins.
+the service like any other. rollback_values_core.py decides which values a rollback restores.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.errors import SecretRefusedError
 from zlayer.model.allocation import Allocation, AllocationView
-from zlayer.model.deployment import IN_ENDPOINT, Deployment, environment_deployment
+from zlayer.model.deployment import Deployment, environment_deployment
 from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.previews import PREVIEW
 from zlayer.model.records import DeploymentRecord, RevisionRecord
@@ -117,24 +118,6 @@ def login_secrets(spec: Deployment) -> dict[str, str]:
     }
 
 
-def with_current_logins(
-    earlier: Deployment, current: Deployment, secrets: Mapping[str, SecretRecord], *, has_failed: bool = False
-) -> Deployment:
-    """Return the spec that a roll-back from `current` restores. Secrets with logins keep their current value: an old
-    one would let removed people in again.
-
-    `has_failed`: the roll-back is automatic. Then a secret that containers get, too, is restored, because its new value
-    may be why they failed.
-    """
-    names = login_secrets(earlier).keys() | login_secrets(current).keys()
-    if has_failed:
-        places = (pair for service in earlier.services.values() for pair in service.secret_places.items())
-        names -= {name for name, place in places if not place.startswith(IN_ENDPOINT)}
-    for name in names & secrets.keys():
-        earlier = with_version(earlier, name, secrets[name].version)
-    return earlier
-
-
 def uses_older_version(spec: Deployment, name: str, version: int) -> bool:
     """Return whether a service uses an older version of the secret than `version`."""
     return any(service.secrets.get(name, version) < version for service in spec.services.values())
@@ -156,8 +139,8 @@ def restored_secrets(
 ) -> Iterator[SecretRecord]:
     """Yield the records that make the values of an earlier revision current, when it replaces `before`. Otherwise the
     next deploy would use the undone values again. A value stays current while one of the `others` runs with it."""
-    used, restored = _versions_of([before]), _versions_of([earlier.spec])
-    elsewhere = _versions_of(other for other in others if other.key != before.key)
+    used, restored = versions_of([before]), versions_of([earlier.spec])
+    elsewhere = versions_of(other for other in others if other.key != before.key)
     for name in sorted(restored.keys() & secrets.keys()):
         secret, version = secrets[name], restored[name]
         is_undone = used.get(name) == secret.version != version and elsewhere.get(name) != secret.version
@@ -165,7 +148,7 @@ def restored_secrets(
             yield msgspec.structs.replace(secret, version=version, rolled=version)
 
 
-def _versions_of(specs: Iterable[Deployment]) -> dict[str, int]:
+def versions_of(specs: Iterable[Deployment]) -> dict[str, int]:
     """Return the newest version of each secret that services use. Standbys and restored copies do not count."""
     services = [service for spec in specs if treatment_of(spec).has_own_settings for service in spec.services.values()]
     return dict(sorted(pair for one in services for pair in one.secrets.items()))
@@ -251,6 +234,13 @@ def is_superseded(secret: SecretRecord, version: int, taken_back: Collection[str
     return version < secret.version and not {version + 1, secret.version} <= set(secret.deployed)
 
 
-def find_senders_versions(secret: SecretRecord) -> set[int]:
-    """Return the deployed versions that no deploy has replaced. They are kept, because a sender may still have them."""
-    return {version for version in secret.deployed if version + 1 not in secret.deployed}
+class Givers(NamedTuple):
+    """The secrets whose values the senders' variables gave the last deploy, by what a deploy does with them."""
+
+    taken_back: Collection[str] = ()  # they return to the default of the project's files
+    given_again: Collection[str] = ()
+
+    def keeps(self, secret: SecretRecord, version: int) -> bool:
+        """Return whether the secret keeps its value, although the deploy has that of this version."""
+        is_outdated = secret.name in self.given_again and version < secret.version
+        return is_outdated or is_superseded(secret, version, self.taken_back)

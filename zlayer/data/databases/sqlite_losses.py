@@ -39,6 +39,23 @@ class SqliteLosses:
                 losses += await self._find_left(after, old, volume) if volume.name not in used else ()
         return losses
 
+    async def may_have_database(self, spec: Deployment, service: Service) -> bool:
+        """Return whether the service can write to SQLite in a volume. A host folder, and a volume whose node does not
+        answer, count as having it."""
+        for volume in service.volumes:
+            if volume.read_only or volume.tmpfs:
+                continue
+            if volume.host:
+                return True
+            for key, node in self._find_places(spec, volume):
+                try:
+                    async with asyncio.timeout(ASK_S):
+                        if await self._nodes.ask(node, FindSqlite(volume=key)):
+                            return True
+                except (ZlayerError, TimeoutError):
+                    return True
+        return False
+
     async def _find_hidden(self, spec: Deployment, service: Service, volume: Volume) -> Sequence[Loss]:
         """Only an empty volume starts with the container's files."""
         views = replica_views(self._cache, self._tables).get(service_key(spec.name, service.name), ())

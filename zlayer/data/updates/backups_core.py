@@ -25,7 +25,6 @@ class RestartPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     digests: dict[str, str]  # by restarted service, and by job that takes the image; empty: the image stays
     releases: tuple[str, ...] = ()  # the jobs that run
-    warnings: tuple[str, ...] = ()
 
 
 def asks_for_backups(spec: Deployment) -> bool:
@@ -84,24 +83,16 @@ def plan_restart(spec: Deployment, names: Collection[str], digests: Mapping[str,
     moved = {
         services[name].image.name for name in names if digests.get(name, "") not in ("", services[name].image.digest)
     }
-    migrated = {one.image.name for one in services.values() if one.update.backup and one.image.name in moved}
+    jobs = (services[release.service] for release in find_releases(services))
+    releases = [job for job in jobs if job.image.name in moved]
+    migrated = {one.image.name for one in services.values() if one.update.backup or one in releases} & moved
     taken = {name: digests.get(name, "") for name in names}
     for name, service in services.items():
         image = service.image
         is_behind = image.name in migrated and image.digest != tags[image.name]
         if name not in taken and image.name in tags and (has_runs(service) or is_behind):
             taken[name] = tags[image.name]
-    releases, warnings = [], []
-    for job in (services[release.service] for release in find_releases(services)):
-        if job.image.name in migrated:
-            releases.append(job.name)
-        elif job.image.name in moved:
-            warnings.append(
-                f"the new {job.image.name} starts on the present tables, because a restart does not run {job.name}. "
-                f"To migrate now: zlayer job run {spec.name}/{job.name} --wait. With `update: {{backup: true}}`, a "
-                "restart makes a backup, and runs it"
-            )
-    return RestartPlan(digests=taken, releases=tuple(releases), warnings=tuple(warnings))
+    return RestartPlan(digests=taken, releases=tuple(job.name for job in releases))
 
 
 def with_digests(spec: Deployment, digests: Mapping[str, str]) -> Deployment:

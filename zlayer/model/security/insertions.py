@@ -52,6 +52,8 @@ class Insertions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     entries: dict[str, dict[str, Entry]] = {}  # by service and variable
     places: dict[str, tuple[Place, ...]] = {}  # by name
+    fixed: dict[str, str] = {}  # by the name of a key that a place has without a secret: the hash of its value
+    replaced: dict[str, tuple[str, ...]] = {}  # the former hashes of `fixed`; the server adds them
 
 
 class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -29,8 +29,9 @@ RELEASE_FIELD = Field(
     CommandLine(),
     "A command that runs once before new replicas start, such as a migration. If it fails, the old replicas keep "
     "serving. It becomes the job SERVICE-release, with the service's image, `env`, `files`, `user`, `network` and "
-    "`depends`, but without its volumes, and replaces `command.args` there. Roll-backs do not run it, and "
-    "restarts only with `update.backup`. "
+    "`depends`, and replaces `command.args` there. If the deployment has no database service, the job also gets the "
+    "service's volumes; if those have SQLite, the service stops first. Roll-backs do not run it, and restarts only if "
+    "they take a new image.\n\n"
     "Services and crons with the same image wait for the job, too; others can by `depends`. The job waits for the "
     "databases of the deployment, and for the services with data that the deploy replaces.",
     default_text="none",
@@ -45,10 +46,11 @@ def expand_releases(services: Mapping, report: Report) -> tuple[Mapping, dict[st
         if not isinstance(service, Mapping) or not _can_expand(name, service, services, report):
             continue
         job, index = name + _SUFFIX, key_index(service, "release")
+        has_database = any(_is_database(other) for own, other in maps_of(services).items() if own != name)
+        volumes = [] if has_database else _list_volumes(name, service, report)
         expanded.entries[name] = (key, with_dependencies(service, {job: ("completed", index)}))
-        expanded.entries |= with_entries(Mapping(index), {job: _make_job(job, service, index)}, index).entries
+        expanded.entries |= with_entries(Mapping(index), {job: _make_job(job, service, volumes, index)}, index).entries
         owners[job] = name
-        _warn_of_volume(name, service, services, report)
     return expanded, owners
 
 
@@ -60,9 +62,10 @@ def written_path(path: Path, owners: dict[str, str]) -> Path:
     return ("services", owners[str(path[1])], *rest)
 
 
-def _make_job(job: str, service: Mapping, index: int) -> Mapping:
+def _make_job(job: str, service: Mapping, volumes: list[Node], index: int) -> Mapping:
     values: dict[str, object] = {key: child(service, key) for key in _INHERITED}
     values["rtype"] = "job"
+    values["volumes"] = volumes or None
     args = value_of(RELEASE_FIELD.shape, child(service, "release"))
     values["command"] = _pick(service, "command", "entrypoint", "workdir") | {"args": args}
     values["placement"] = _pick(service, "placement", "node_selector", "nodes")
@@ -70,24 +73,20 @@ def _make_job(job: str, service: Mapping, index: int) -> Mapping:
     return with_entries(Mapping(index), values, index)
 
 
-def _warn_of_volume(name: str, service: Mapping, services: Mapping, report: Report) -> None:
-    """Warn if the service may have its database in a volume, which the job does not get. The database may also be
-    outside the deployment, so this is no error."""
-    targets = [
-        text_of(volume, "target")
-        for volume in items_of(service, "volumes")
-        if all(text_of(volume, key).lower() in ("", "false") for key in ("read_only", "tmpfs"))
-    ]
-    if not targets or any(_is_database(other) for key, other in maps_of(services).items() if key != name):
-        return
-    args = value_of(RELEASE_FIELD.shape, child(service, "release"))
-    command = json.dumps(args, ensure_ascii=False, default=str)
-    report.warn(
-        key_index(service, "release"),
-        ("services", name, "release"),
-        f"release runs without the volume at {targets[0]}, so it cannot migrate a database there, such as SQLite",
-        f"for that, write instead: init: {{steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]}}",
-    )
+def _list_volumes(name: str, service: Mapping, report: Report) -> list[Node]:
+    """Return the volumes that the job shares with its service. One run cannot reach those of each replica."""
+    volumes = items_of(service, "volumes")
+    own = [volume for volume in volumes if text_of(volume, "per_replica").lower() == "true"]
+    if own:
+        args = value_of(RELEASE_FIELD.shape, child(service, "release"))
+        command = json.dumps(args, ensure_ascii=False, default=str)
+        report.warn(
+            key_index(service, "release"),
+            ("services", name, "release"),
+            f"release runs once, so without the replicas' own volumes at {text_of(own[0], 'target')}",
+            f"for those, write: init: {{steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]}}",
+        )
+    return [volume for volume in volumes if all(volume is not other for other in own)]
 
 
 def _is_database(service: Mapping) -> bool:

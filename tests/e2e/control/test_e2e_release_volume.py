@@ -1,0 +1,64 @@
+"""`release` of an app whose SQLite database is in a volume."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from rig.instance import Instance
+from rig.specs import deployment, service
+
+pytestmark = pytest.mark.root
+
+# The app locks /data/running while it lives, and answers with the names of its tables
+APP = """
+import fcntl, http.server, signal, sqlite3, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+fcntl.flock(lock := open("/data/running", "w"), fcntl.LOCK_SH)
+class App(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        names = sqlite3.connect("file:/data/app.db?mode=ro", uri=True).execute("select name from sqlite_master")
+        self.wfile.write(f"HTTP/1.0 200 OK\\r\\n\\r\\n{' '.join(name for name, in names)}".encode())
+http.server.HTTPServer(("", 8080), App).serve_forever()
+"""
+PRINT_VERSION = "import os; print(os.environ['VERSION'])"
+LOCK = "import fcntl, sqlite3; fcntl.flock(lock := open('/data/running', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB); "
+
+
+def shop(version: int, release: str) -> str:
+    web = service(
+        command={"entrypoint": ["python3", "-c"], "args": [APP]},
+        user="0",
+        env={"VERSION": str(version)},
+        volumes=[{"name": "data", "target": "/data"}],
+        release=[release],
+    )
+    return deployment("tables", web=web)
+
+
+def migrate(statement: str) -> str:
+    """Return a migration that fails while the app runs."""
+    return f"{LOCK}sqlite3.connect('/data/app.db').execute({statement!r})"
+
+
+def test_the_service_stops_for_the_migration_of_its_sqlite_and_returns_after_a_failed_one(shared: Instance) -> None:
+    shared.deploy(shop(1, migrate("create table orders (n)")))
+    assert shared.ask().body == b"orders"
+
+    with ThreadPoolExecutor(1) as pool:
+        deployed = pool.submit(shared.deploy, shop(2, migrate("create table users (n)")))
+        answers = []
+        while not deployed.done():
+            answers.append(shared.ask())
+    deployed.result()
+    assert {(answer.status, answer.body) for answer in answers} <= {(200, b"orders"), (200, b"orders users")}
+    assert shared.ask().body == b"orders users"
+
+    failed = shared.deploy(shop(3, migrate("no statement")), check=False)
+    assert (failed.returncode, "syntax error" in failed.stderr) == (1, True), failed
+    assert shared.ask().body == b"orders users"
+    assert shared.zlayer("exec", "tables/web", "--", "python3", "-c", PRINT_VERSION).stdout == "2\n"
+
+
+def test_a_service_without_sqlite_serves_during_its_release(shared: Instance) -> None:
+    shared.deploy(shop(1, "pass").replace("tables", "uploads"))
+    is_running = f"try: {LOCK}\nexcept BlockingIOError: exit(0)\nexit(1)"
+    shared.deploy(shop(2, is_running).replace("tables", "uploads"))
