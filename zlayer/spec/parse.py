@@ -202,9 +202,11 @@ def _read_file(
     for name in names:
         own = report.for_environment()
         shape = DEPLOYMENT.field("services").shape
-        draft = read(apply_environment(root, name, shape, own, asked.branch, asked.preview_host), own)
+        is_deployed = name == asked.environment
+        file = apply_environment(root, name, shape, own, asked.branch, asked.preview_host, is_deployed=is_deployed)
+        draft = read(file, own)
         report.add_environment(own, name, written_indexes(root, name), is_whole=is_valid)
-        if name == asked.environment:
+        if is_deployed:
             draft.filled |= {"base": app, "environment": name, "branch": asked.branch and preview_name(asked.branch)}
             if name == PREVIEW:  # admission compares it with production's, and does not store it
                 draft.filled["previews"] = selected.filled["previews"]

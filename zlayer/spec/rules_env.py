@@ -2,6 +2,7 @@
 
 import re
 
+from zlayer.base.redact import is_secret_name
 from zlayer.model.text_references import has_references, remove_references
 from zlayer.spec.document import Mapping, Sequence
 from zlayer.spec.expand.references import REFERENCE
@@ -34,6 +35,8 @@ def check_env(service: Draft, report: Report, *, is_expanded: bool = False) -> N
         if not _SUSPECT.search(value):
             continue
         index, path = node.entries[name][1].index, (*service.path, "env", name)
+        # Such a text would be a password that everybody knows. A compose file has its own escapes, so it means the text
+        is_key = is_secret_name(name) and not service.get("like_docker")
         if re.search(_REFERENCE, value[1:]) and not value.startswith(_LITERAL):
             text = "found $E: or $S: inside a longer text, where it is not replaced"
             fix = "write ${E:NAME} or ${S:NAME} there"
@@ -43,7 +46,8 @@ def check_env(service: Draft, report: Report, *, is_expanded: bool = False) -> N
             is_whole = variable.group() == value
             fix = f"write `$E:{variable[1]}` for the node's variable, or the value itself"
             is_reference = REFERENCE.fullmatch(variable.group()) is not None
-            if is_whole and variable[1] == name:
+            is_unknown = is_key and variable[1] not in env and value == f"${{{variable[1]}}}"
+            if is_whole and (variable[1] == name or is_unknown):
                 report.error(index, path, text, fix)
             elif not is_reference:  # it names no service, so it is meant for the program
                 report.warn(
@@ -51,7 +55,10 @@ def check_env(service: Draft, report: Report, *, is_expanded: bool = False) -> N
                 )
         elif re.fullmatch(_TEMPLATE, value):
             text = "this looks like a placeholder, but is not replaced: the container gets this text literally"
-            report.warn(index, path, text, "write the value itself, unless the program replaces it")
+            if is_key:
+                report.error(index, path, text, f"remove it, and type: zlayer env set DEPLOYMENT {name}")
+            else:
+                report.warn(index, path, text, "write the value itself, unless the program replaces it")
 
 
 def mark_references(service: Draft) -> None:
@@ -65,7 +72,7 @@ def mark_references(service: Draft) -> None:
 
 
 def check_command(service: Draft, report: Report) -> None:
-    """Warn of arguments such as `$E:NAME`, which are replaced only in `env`."""
+    """Refuse arguments such as `$E:NAME`, which are replaced only in `env`."""
     command = service.child("command")
     for key in ("entrypoint", "args"):
         node = command.node.entries[key][1] if command.node is not None and command.is_written(key) else None
@@ -78,4 +85,4 @@ def check_command(service: Draft, report: Report) -> None:
                 forms = "$R:, ${URL:…} and ${HOST:…}" if is_short_form else "$E: and $S:"
                 text = f"{forms} are replaced only in env: the program gets this argument literally"
                 fix = "define a variable in env and let a shell insert it, see docs/secrets.md"
-                report.warn(node.items[number].index, (*command.path, key, number), text, fix)
+                report.error(node.items[number].index, (*command.path, key, number), text, fix)

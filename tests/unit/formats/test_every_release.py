@@ -132,8 +132,10 @@ async def test_its_backup_can_be_restored_on_a_new_machine(sample: Sample, tmp_p
     assert len(written) > 40
     for key, value in written.items():
         if key.startswith("revisions/"):  # the current ones get `is_recovered`
-            assert keeps(json.loads(restored[key]), json.loads(value))
-        elif not key.startswith("status/"):  # it describes replicas of the old machine, which do not run here
+            revision = json.loads(value)
+            revision["d"].pop("is_recovered", None)
+            assert keeps(json.loads(restored[key]), revision)
+        elif not key.startswith(("status/", "backups/last")):  # of the old machine's replicas, and of this backup
             assert restored[key] == value
 
 

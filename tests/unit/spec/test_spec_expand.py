@@ -393,7 +393,7 @@ def test_a_wrong_form_of_a_url_names_the_right_ones(written, advice):
     assert advice in error.fix
 
 
-def test_an_environment_leads_to_its_own_hosts_or_warns():
+def test_an_environment_leads_to_its_own_hosts_or_is_refused():
     api = """{name: api, protocol: https, port: 80, expose: public, host: api.example.com,
       cors: {origins: ["https://shop.example.com", "https://other.example"]},
       redirects: {/login: "https://shop.example.com/login", /old: "https://shop.example.com.example"}}"""
@@ -404,13 +404,20 @@ def test_an_environment_leads_to_its_own_hosts_or_warns():
     )
     staging = "environments: {staging: {host: staging.example.com, services: {web: {env: {OWN: shop.example.com}}}}}"
     result = parsed(file(services, staging), "staging")
-    [endpoint] = result.require().services["api"].endpoints
+    [endpoint] = parsed(file(services.replace(env, "{}"), staging), "staging").require().services["api"].endpoints
     assert endpoint.cors.origins == ("https://staging.example.com", "https://other.example")
     assert [one.to for one in endpoint.redirects.values()] == [
         "https://staging.example.com/login",
         "https://shop.example.com.example",
     ]
-    assert sorted(warning.text.split()[0] for warning in result.warnings) == [
+    assert sorted(error.text.split()[0] for error in result.errors) == [
         "db.shop.zlayer.internal",
         "shop.example.com",
     ]
+
+
+@pytest.mark.parametrize(("value", "is_refused"), [("https://shop.example.com/api", True), ("shop.example.com", False)])
+def test_an_environment_is_not_deployed_with_an_address_of_production(value, is_refused):
+    text = file(f"{A}endpoints: [{WEB}], env: {{API: '{value}'}}}}", "environments: {s: {host: s.example.com}}")
+    assert (parsed(text).errors, len(parsed(text).warnings)) == ((), 1)
+    assert bool(parse(text, source="f", limits=SpecLimits(), environment="s").errors) == is_refused

@@ -43,9 +43,19 @@ def test_other_texts_with_the_same_characters_are_values(value: str) -> None:
 
 
 @pytest.mark.parametrize("word", ["$S:redis-password", "--requirepass=$S:redis-password", "$E:REDIS_PASSWORD"])
-def test_a_reference_in_a_command_is_a_warning_at_the_argument(word: str) -> None:
-    errors, (warning,) = said(f"    command:\n      args:\n        - redis-server\n        - {word}\n")
-    assert (errors, warning.line, warning.path) == ((), 9, "services.web.command.args[1]")
+def test_a_reference_in_a_command_is_an_error_at_the_argument(word: str) -> None:
+    (error,), warnings = said(f"    command:\n      args:\n        - redis-server\n        - {word}\n")
+    assert (warnings, error.line, error.path) == ((), 9, "services.web.command.args[1]")
+
+
+@pytest.mark.parametrize("value", ["${OTHER}", "{{ .Values.key }}", "<your password>"])
+def test_a_placeholder_as_the_value_of_a_key_is_an_error(value: str) -> None:
+    (error,), _ = said(f'    env:\n      SECRET_KEY: "{value}"\n')
+    assert error.line == 7
+
+
+def test_a_key_may_name_another_variable_for_its_program_to_insert() -> None:
+    assert said('    env:\n      SPRING_DATASOURCE_PASSWORD: "${DB}"\n      DB: $S:db\n')[0] == ()
 
 
 def test_variables_in_a_shell_command_cause_no_warning() -> None:

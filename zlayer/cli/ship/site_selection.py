@@ -49,7 +49,7 @@ def select_files(
     ]
     lines += [
         f"left out {found[0]}{describe_others(found)}, because {place} restricts it, and has no effect here. "
-        f"To publish it, {_WRITE_AUTH}, or delete that line"
+        f"To publish it, {_WRITE_AUTH}, or delete that rule"
         for place, found in exposed.items()
     ]
     omitted = {name for found in (*private.values(), *exposed.values()) for name in found}
@@ -64,7 +64,7 @@ def _check_start_page(exposed: Mapping[str, Sequence[str]], static: Static, wher
                 f"{printable(place)} restricts the start page, and has no effect here",
                 where=where,
                 why="everybody could read the site; nothing was deployed",
-                fix=f"in {FILE}, {_WRITE_AUTH}. For a public site, delete that line",
+                fix=f"in {FILE}, {_WRITE_AUTH}. For a public site, delete that rule",
             )
 
 

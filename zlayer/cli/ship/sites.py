@@ -18,7 +18,7 @@ from zlayer.cli.ship.site_selection import select_files
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment, Endpoint
-from zlayer.model.edge.site_logins_core import HEADERS, REDIRECTS, is_rules_file
+from zlayer.model.edge.site_logins_core import HEADERS, NETLIFY, REDIRECTS, is_rules_file
 from zlayer.model.edge.static import Static
 
 BY_AGENT = "ZLAYER_BY_AGENT"  # `zlayer mcp` sets this variable for its commands
@@ -83,7 +83,9 @@ def _list_checked(
     entries = list_site(site, [file], static.include, hidden.append)
     all_names = (*hidden, *(entry.name for entry in entries))
     sources = {name: _read_text(site / name) for name in all_names if is_rules_file(name)}
-    entries = [entry for entry in entries if entry.name not in (HEADERS, REDIRECTS, RULES_FILE)]
+    if (netlify := file.with_name(NETLIFY)).is_file():
+        sources[NETLIFY] = _read_text(netlify)
+    entries = [entry for entry in entries if entry.name not in (HEADERS, REDIRECTS, NETLIFY, RULES_FILE)]
     entries, left_out = select_files(site, entries, sources, static, endpoints, where)
     names = [entry.name for entry in entries]
     if not names:
@@ -104,7 +106,7 @@ def _list_checked(
 
 def _read_text(path: Path) -> str:
     try:
-        return path.read_text(encoding="utf-8", errors="surrogateescape")
+        return path.read_text(encoding="utf-8-sig", errors="surrogateescape")
     except OSError as exc:
         raise InvalidError(f"cannot read {path}", why=exc.strerror or str(exc), fix="correct it, or remove it") from exc
 

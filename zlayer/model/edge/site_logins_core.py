@@ -6,15 +6,19 @@ httpd.apache.org, mod_authz_core and mod_access_compat.
 
 import fnmatch
 import re
+import tomllib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
+
+import msgspec
 
 from zlayer.model.deployment import Endpoint
 
 REDIRECTS = "_redirects"
 HEADERS = "_headers"
 HTACCESS = ".htaccess"
+NETLIFY = "netlify.toml"
 _PATH_LINE = re.compile(r"(?:https?://[^/\s]*|(?=/))(\S*)")
 _BASIC_AUTH = re.compile(r"(?im)^\s*basic-auth\s*:")
 _ROLE = re.compile(r"(?i)\srole=")
@@ -30,6 +34,18 @@ class Login(NamedTuple):
 
     place: str  # such as `line 2 of _headers`
     covers: Callable[[str], bool]  # takes a file's path in the site
+
+
+class _NetlifyRule(msgspec.Struct, rename={"path": "for", "source": "from"}):
+    path: str = ""
+    source: str = ""
+    values: dict[str, object] = {}
+    conditions: dict[str, object] = {}
+
+
+class _NetlifyFile(msgspec.Struct):
+    headers: list[_NetlifyRule] = []
+    redirects: list[_NetlifyRule] = []
 
 
 def is_rules_file(name: str) -> bool:
@@ -54,6 +70,8 @@ def find_exposed(
 
 
 def _read_logins(name: str, text: str) -> Iterator[Login]:
+    if name == NETLIFY:
+        return _read_netlify(text)
     stripped = (line.strip() for line in text.removeprefix("\ufeff").split("\n"))
     lines = [(f"line {number} of {name}", line) for number, line in enumerate(stripped, 1) if line[:1] != "#"]
     if name == HEADERS:
@@ -76,6 +94,17 @@ def _read_redirects(lines: Iterable[tuple[str, str]]) -> Iterator[Login]:
     for place, line in lines:
         if (found := _PATH_LINE.match(line)) and _ROLE.search(line):
             yield Login(place, _match_path(found[1]))
+
+
+def _read_netlify(text: str) -> Iterator[Login]:
+    try:
+        file = msgspec.convert(tomllib.loads(text), _NetlifyFile)
+    except (tomllib.TOMLDecodeError, msgspec.ValidationError):  # Netlify has not applied it, either
+        return
+    for rule in (*file.headers, *file.redirects):
+        if {"basic-auth", "role"}.intersection(map(str.lower, (*rule.values, *rule.conditions))):
+            path = urlsplit(rule.path or rule.source).path
+            yield Login(f"the rule for {path} in {NETLIFY}", _match_path(path))
 
 
 def _match_path(path: str) -> Callable[[str], bool]:

@@ -62,10 +62,13 @@ class EnvironmentHosts:
             text[: found.start("host")] + self._counterparts[found["host"].lower()] + text[found.end() :], node.index
         )
 
-    def warn_of_variables(
-        self, name: str, service: Mapping, override: Node | None, environment: str, report: Report
+    def check_variables(
+        self, name: str, service: Mapping, override: Node | None, environment: str, report: Report, *, is_deployed: bool
     ) -> None:
-        """Warn of each variable that leads from the environment to production, unless the environment writes it."""
+        """Report each variable that leads from the environment to production, unless the environment writes it.
+
+        An address is an error when this environment is deployed. A name alone may be only a label or an allowed host.
+        """
         env = child(service, "env")
         for variable, (_, value) in env.entries.items() if isinstance(env, Mapping) else ():
             for host in () if child(override, "env", variable) else _NAMED_HOST.findall(text_of(value).lower()):
@@ -75,7 +78,9 @@ class EnvironmentHosts:
                     fix = f"write `{other}`" if is_internal else "write `${URL:SERVICE}` or `${HOST:SERVICE}`"
                     text = f"{host} is a host of production, and environments keep it"
                     path = ("environments", environment, "services", name, "env", variable)
-                    report.warn(value.index, path, text, f"{fix}, or override the variable")
+                    is_address = is_internal or f"://{host}" in text_of(value).lower()
+                    add = report.error if is_deployed and is_address else report.warn
+                    add(value.index, path, text, f"{fix}, or override the variable")
                     break
 
     def _assign(self, service: str, endpoint: Node) -> str:

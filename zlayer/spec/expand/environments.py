@@ -305,10 +305,17 @@ def written_indexes(root: Mapping, name: str) -> set[int]:
 
 
 def apply_environment(
-    root: Mapping, name: str, shape: Shape, report: Report, branch: str = "", preview_host: str = ""
+    root: Mapping,
+    name: str,
+    shape: Shape,
+    report: Report,
+    branch: str = "",
+    preview_host: str = "",
+    *,
+    is_deployed: bool = False,
 ) -> Mapping:
     """Return the file of the environment, without `environments`. `shape`: that of `services`. `branch` and
-    `preview_host` are for previews; the latter replaces the file's wildcard."""
+    `preview_host` are for previews; the latter replaces the file's wildcard. `is_deployed`: it is not only checked."""
     app, environments = text_of(root, "deployment"), maps_of(root).get("environments", root)
     index, host, overrides = key_index(environments, name), child(environments, name, "host"), Mapping(0)
     services = merged = child(root, "services") or Mapping(index)
@@ -335,7 +342,7 @@ def apply_environment(
             report.error(host.index, ("environments", name, "host"), text, f"write another, e.g. `host: {example}`")
         for key, service in separate.items():
             _check_folders(key, service, child(overrides, key), (name, index), report)
-            hosts.warn_of_variables(key, service, child(overrides, key), name, report)
+            hosts.check_variables(key, service, child(overrides, key), name, report, is_deployed=is_deployed)
     values = {"deployment": deployment, "services": merged, "environments": None}
     return with_entries(root, values, index)
 

@@ -285,6 +285,12 @@ MEMBERS = {"members/a.html", "members/b/index.html.gz"}
         ("_headers", "/*\n  A: b\nhttps://example.com/members/:name\n  Basic-Auth: ann:a", MEMBERS),
         ("_headers", "/members/*\n  # Basic-Auth: ann:a", set()),
         ("_redirects", "/members/b/ 200! Role=admin", {"members/b/index.html.gz"}),
+        (
+            "netlify.toml",
+            '[[headers]]\nfor = "/members/:a"\nvalues = {Basic-Auth = "ann:a"}',
+            {"members/a.html", "members/b/index.html.gz"},
+        ),
+        ("netlify.toml", '[[redirects]]\nfrom = "/membership"\nconditions = {Role = ["a"]}', {"membership.html"}),
         ("members/.htaccess", "AuthType Basic\nRequire valid-user", MEMBERS),
         ("members/.htaccess", "<Limit GET POST>\ndeny from all\n</Limit>", MEMBERS),
         (".htaccess", '<IfModule a>\n<FilesMatch "^a\\.">\nRequire all denied\n</FilesMatch>', {"members/a.html"}),
