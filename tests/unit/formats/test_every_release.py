@@ -46,6 +46,8 @@ from zlayer.store.records import Records
 BACKUPS = sorted(Path(__file__).parent.glob("backup-*.zlbackup"))  # each made by the build that introduced its format
 SAMPLES = sorted(path for name in ("version-*.json", "node-*.json") for path in Path(__file__).parent.glob(name))
 RECORDS = sorted(Path(__file__).parent.glob("records-*.json"))  # of tables that are newer than the samples
+# The records that a recovery changes on a node with backups: its services wait for their data, and its pushes are held
+ADAPTED = ("backups/last", "repos/", "volumes/", "scale/", "allocations/", "jobs/", "data/")
 
 
 class Sample:
@@ -130,13 +132,16 @@ async def test_its_backup_can_be_restored_on_a_new_machine(sample: Sample, tmp_p
     rows = sample.data["store"]["changes"]
     written = {key: value.encode() for _, key, value, _, _, lease, _ in rows if not lease}
     assert len(written) > 40
+    adapted = ADAPTED if "backups/last" in written else ()
     for key, value in written.items():
         if key.startswith("revisions/"):  # the current ones get `is_recovered`
             revision = json.loads(value)
             revision["d"].pop("is_recovered", None)
             assert keeps(json.loads(restored[key]), revision)
-        elif not key.startswith(("status/", "backups/last")):  # of the old machine's replicas, and of this backup
-            assert restored[key] == value
+        elif key.startswith(adapted):
+            assert key in restored
+        elif not key.startswith("status/"):  # it describes replicas of the old machine, which do not run here
+            assert restored[key] == value, key
 
 
 @pytest.mark.parametrize("file", BACKUPS, ids=lambda path: path.stem)

@@ -58,7 +58,7 @@ class CheckedDeploy(msgspec.Struct, frozen=True, kw_only=True):
     caller: CallerLimits
     promotion: Promotion
     secrets: dict[str, SecretChange]
-    taken_back: set[str]  # the secrets that a sender no longer gives
+    givers: Givers
     losses: tuple[Loss, ...]
     warnings: tuple[str, ...]
     unsent: tuple[str, ...]
@@ -147,7 +147,7 @@ async def check_deploy(
         caller=caller,
         promotion=promotion,
         secrets=secrets,
-        taken_back=taken_back,
+        givers=givers,
         losses=with_strict_upgrades(losses) if decides_upgrades and not is_plan else losses,
         warnings=warnings,
         unsent=unsent,
