@@ -32,7 +32,7 @@ _KINDS = (
     (KEY, r"\.(p12|pfx|jks|keystore)$", rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)"),
     (DATABASE, "", SQLITE_CONTENT),
     (DATABASE, r"^(?!.*\.(html?|md)$)", _OTHER_DATA),
-    (VARIABLES, r"\.env(\.|$)", rb"\w *= *\S"),
+    (VARIABLES, r"\.env(\.|$)", rb"\w[\0 ]*=[\0 ]*[^\s\0]"),  # also in UTF-16
     (SERVER, r"^([^/]+/)?[^/]+\.go$", rb"\b(ListenAndServe\w*|(gin|echo|fiber)\.(Default|New))\("),
     (
         SERVER,

@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from zlayer.base.files import decode_text
 from zlayer.base.units import format_size
 from zlayer.cli.images.folder_image import SiteEntry, list_site, make_image
 from zlayer.cli.images.status_line import StatusLine
@@ -106,9 +107,9 @@ def _list_checked(
 
 def _read_text(path: Path) -> str:
     try:
-        return path.read_text(encoding="utf-8-sig", errors="surrogateescape")
-    except OSError as exc:
-        raise InvalidError(f"cannot read {path}", why=exc.strerror or str(exc), fix="correct it, or remove it") from exc
+        return decode_text(path.read_bytes(), errors="surrogateescape")
+    except (OSError, UnicodeDecodeError) as exc:
+        raise InvalidError(f"cannot read {path}", why=str(exc), fix="correct it, or remove it") from exc
 
 
 def _describe(entries: Sequence[SiteEntry]) -> str:

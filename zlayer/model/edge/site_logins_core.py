@@ -99,7 +99,9 @@ def _read_redirects(lines: Iterable[tuple[str, str]]) -> Iterator[Login]:
 def _read_netlify(text: str) -> Iterator[Login]:
     try:
         file = msgspec.convert(tomllib.loads(text), _NetlifyFile)
-    except (tomllib.TOMLDecodeError, msgspec.ValidationError):  # Netlify has not applied it, either
+    except (tomllib.TOMLDecodeError, msgspec.ValidationError):
+        if re.search(r"(?i)basic-auth|\brole\b", text):  # any page may be meant
+            yield Login(f"{NETLIFY}, which is no valid file of Netlify,", _match_path("/*"))
         return
     for rule in (*file.headers, *file.redirects):
         if {"basic-auth", "role"}.intersection(map(str.lower, (*rule.values, *rule.conditions))):

@@ -236,6 +236,7 @@ PRIVATE_FILES = {
     "shop.sql": b"--\n-- PostgreSQL database dump\n--\n",
     "old/shop.sql": b"/*M!999999\\- enable the sandbox mode */ \n-- MariaDB dump 10.19",
     "prod.env": b"A=b",
+    "windows.env": "A=b".encode("utf-16"),
     "forms/contact.php": b"<?php $password = 'a';",
 }
 
@@ -362,3 +363,10 @@ def test_a_key_in_json_after_other_text_is_found_for_sites_and_images(project):
     no_rules = SimpleNamespace(excludes=lambda _: False)
     assert sorted(AppFolder(project).list_private(no_rules)) == ["account.json", "settings.yaml"]
     assert published(".") == ["index.html"]
+
+
+def test_a_login_in_a_file_that_cannot_be_parsed_stops_the_ship(project):
+    write(*PAGES)
+    Path("netlify.toml").write_text('[[headers]\nfor = "/members/*"\nvalues = {Basic-Auth = "ann:a"}')
+    with pytest.raises(InvalidError, match="no valid file"):
+        published(".")
