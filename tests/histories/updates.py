@@ -28,6 +28,7 @@ from zlayer.api.routes.deploy_checks import CheckedDeploy
 from zlayer.config import SpecLimits
 from zlayer.control import CallerLimits, Promotion
 from zlayer.control.admission.senders import Submission
+from zlayer.control.secrets.secrets_core import Givers
 from zlayer.data.backups.data_core import expired_backups
 from zlayer.errors import ZlayerError
 from zlayer.model.api import DeployRequest
@@ -71,7 +72,7 @@ async def parse_request(_request, data, *_, **__) -> CheckedDeploy:
         caller=CallerLimits(()),
         promotion=Promotion(request=data),
         secrets={},
-        taken_back=set(),
+        givers=Givers(),
         losses=(),
         warnings=(),
         unsent=(),

@@ -5,13 +5,14 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from rig.cli.team import IMAGE, Sender, Server
 from rig.control.fake_nodes import shop
 
 from zlayer.config import SpecLimits
-from zlayer.model.deployment import Deployment, FixedScale, ImageSpec, Job, Service
+from zlayer.model.deployment import Deployment, Endpoint, FixedScale, ImageSpec, Job, Service
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.spec import parse
@@ -98,13 +99,30 @@ def test_a_later_value_stays_with_the_named_services(laptop: Sender) -> None:
     assert "its services: search, web, worker" in env(laptop, "set", "KEY=4", "--service", "wbe", code=1)
 
 
-def test_an_undo_returns_the_former_values_also_for_later_deploys(laptop: Sender) -> None:
+def test_an_undo_takes_back_only_the_values_of_the_last_revision_also_for_later_deploys(laptop: Sender) -> None:
     deploy(laptop)
-    for words in (("set", "A=1"), ("set", "A=2", "B=1"), ("rm", "A")):
+    for words in (("set", "A=1"), ("set", "A=2", "B=1")):
         env(laptop, *words)
-    assert "lacks the variables B" in laptop.type("rollout", "undo", laptop.name, "--to", "2").said
+    assert "lacks the variables B" in laptop.type("rollout", "undo", laptop.name).said
     deploy(laptop, built("web", labels={"new": "1"}))
     assert (given(laptop, "A")["web"], given(laptop, "B")) == ("1", {})
+    env(laptop, "set", "A=3", "B=2")
+    assert "not as in revision 2: variable A" in laptop.type("rollout", "undo", laptop.name, "--to", "2").said
+    assert (given(laptop, "A")["web"], given(laptop, "B")["web"]) == ("3", "2")
+
+
+def test_an_undo_past_a_new_address_filter_needs_a_yes(laptop: Sender, server: Server) -> None:
+    public = Endpoint(name="web", protocol="http", port=80, expose="public", hosts=(f"{laptop.name}.test",))
+    filtered = msgspec.structs.replace(public, allow=("192.0.2.7/32",))
+    for version, endpoint in enumerate((public, filtered, filtered)):
+        deploy(laptop, built("web", endpoints=(endpoint,), labels={"version": str(version)}))
+    refused = laptop.type("rollout", "undo", laptop.name, "--to", "1")
+    assert (refused.code, "would lose its present `allow`" in refused.said, server.revision(laptop.name)) == (
+        2,
+        True,
+        3,
+    )
+    assert laptop.type("rollout", "undo", laptop.name, "--to", "1", "--yes").code == 0
 
 
 def test_variables_outlast_down_and_a_limited_key_may_not_change_them(laptop: Sender, server: Server) -> None:

@@ -17,6 +17,8 @@ from zlayer.api.routes.losses import add_to_plan, describe_as_warnings, find_los
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.api.updates import find_way_back
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
+from zlayer.control.admission.revived_core import list_revived
+from zlayer.control.admission.undone_access_core import find_undone_access
 from zlayer.control.changes import check_revision
 from zlayer.control.replicas.deploy_order_core import find_releases
 from zlayer.control.rollout.deployment_core import is_one_step_back
@@ -113,6 +115,7 @@ async def undo_revision(
         upgrades=upgrades,
         warnings=describe_as_warnings(losses)
         + _describe_former_secrets(before, admitted.record.spec)
+        + _describe_kept_values(deps, admitted.record.spec, restores or to)
         + describe_undone(before, admitted.record.spec)
         + _describe_job_files(before, admitted.record.spec),
     )
@@ -122,9 +125,19 @@ async def _find_losses_of_undo(deps: ServerDeps, after: DeploymentRecord) -> tup
     record = deps.deployments.record(after.spec.name)
     history = {one.revision: one for one in deps.deployments.history(after.spec.name)}
     origins = {number: one.origins for number, one in history.items()}
-    previous = origins.get(record.revision - 1) if is_one_step_back(record, history, after.restores or 0) else None
+    is_one_step = is_one_step_back(record, history, after.restores or 0)
+    previous = origins.get(record.revision - 1) if is_one_step else None
     returning = find_returning(origins.get(after.restores or 0), origins.get(record.revision), previous)
-    return (*await find_losses(deps, after.spec, is_undo=True), *returning)
+    access = () if is_one_step else find_undone_access(record.spec, after.spec)
+    return (*await find_losses(deps, after.spec, is_undo=True), *returning, *access)
+
+
+def _describe_kept_values(deps: ServerDeps, after: Deployment, to: int) -> tuple[str, ...]:
+    """Return a warning that names the values which differ from those of the restored revision."""
+    earlier = next((one.spec for one in deps.deployments.history(after.name) if one.revision == to), after)
+    if not (names := list_revived(after, earlier)):
+        return ()
+    return (f"these stay as they are, and not as in revision {to}: {', '.join(names)}. To change one: zlayer env set",)
 
 
 def _skip_undo(deps: ServerDeps, name: str, if_revision: int | None) -> DeploymentDetails:
