@@ -50,7 +50,8 @@ async def check_senders_keys(
     before, after = states
     for name in filter(is_secret_name, sorted(after.uses.keys() & before.uses.keys())):
         has_stored_value = before.find_stored(name) is not None and name not in before.specs[0].overridden
-        if has_stored_value or name in protected:
+        is_fixed = name in after.find_insertions(spec).fixed  # `record_replaced` has checked it
+        if has_stored_value or is_fixed or name in protected:
             continue
         present = await read_given(deps, before.specs[0], before.uses[name], name, before.secrets, {})
         changed = set(await read_given(deps, spec, after.uses[name], name, after.secrets, sent)).difference(present)

@@ -419,7 +419,6 @@ def test_a_password_that_stays_in_a_command_is_named_and_its_change_is_protected
     laptop.server.call(laptop.server.plane.secrets.remove(f"{laptop.name}/env/REDIS_AUTH"))
     assert f"zlayer rollout undo {laptop.name} --to" in ship(laptop, "REDIS_AUTH=leaked-2293\n", code=1, **services)
     assert laptop.type("rollout", "undo", laptop.name, "--to", "1", "--yes").code == 0
-    env(laptop, "set", "REDIS_AUTH=leaked-2293")
     ship(laptop, "REDIS_AUTH=leaked-2293\n", **services)
     assert seen(laptop) == {"REDIS_AUTH": "leaked-2293"}
 
