@@ -32,7 +32,7 @@ CC := clang
 LIBFUZZER := -fsanitize=fuzzer
 endif
 
-# HTTP/3 needs ngtcp2 1.11 and nghttp3 1.8, or later ones: those that packaging/http3.sh has unpacked, or the system's.
+# HTTP/3 needs ngtcp2 and nghttp3 in the versions of quic/probe.c: those that packaging/http3.sh has compiled, or the system's.
 UNPACKED := $(abspath $(wildcard ../build/http3))
 can_link_http3 = $(shell $(CC) $(CPPFLAGS) $(CFLAGS) $(LDFLAGS) $(1) -o /dev/null proxy/quic/probe.c $(HTTP3_LIBS) 2>/dev/null && echo yes)
 UNPACKED_FLAGS := $(if $(UNPACKED),-isystem $(UNPACKED)/include -L$(UNPACKED)/lib)
@@ -101,9 +101,9 @@ $(BUILD)/%.o: %.c Makefile sources.mk
 	@mkdir -p $(@D)
 	$(CC) $(CPPFLAGS_ALL) $(CFLAGS_ALL) -MMD -MP -c $< -o $@
 
-$(patsubst %.c,$(BUILD)/%.o,$(HTTP3_SOURCES) $(WITHOUT_HTTP3_SOURCES) proxy/supervisor/control_reply.c): $(HTTP3_STAMP)
+$(patsubst %.c,$(BUILD)/%.o,$(HTTP3_SOURCES) $(HTTP3_TESTS) $(HTTP3_FUZZ) $(WITHOUT_HTTP3_SOURCES) proxy/supervisor/control_reply.c): $(HTTP3_STAMP)
 .PHONY: $(if $(wildcard $(HTTP3_STAMP)),,$(HTTP3_STAMP))
-$(HTTP3_STAMP):
+$(HTTP3_STAMP): $(wildcard $(UNPACKED)/versions)
 	@mkdir -p $(@D) && rm -f $(@D)/http3-*.stamp && touch $@
 
 # library_rules(name): how to build the library, and link its tests, fuzz targets and benchmarks. A name without sources

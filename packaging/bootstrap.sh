@@ -76,7 +76,7 @@ for folder in $(find zlayer -name __pycache__ -printf '%h\n'); do
 done
 find zlayer -type d -empty -delete
 native_sum=$(find csrc setup.py pyproject.toml zlayer/native -path csrc/build -prune -o -type f \( -name '*.[ch]' -o -name '*.pyx' -o -name '*.pxd' -o -name Makefile -o -name '*.mk' -o -name '*.py' -o -name '*.toml' \) ! -path 'zlayer/native/*.c' -print0 | sort -z | xargs -0 sha256sum | sha256sum | cut -d' ' -f1)
-[ ! -d build/http3 ] || native_sum+=" with build/http3"
+[ ! -f build/http3/versions ] || native_sum+=" with $(cat build/http3/versions)"
 if [ "$(cat .venv/native.sha256 2>/dev/null)" != "$native_sum" ] || [ ! -x zlayer/_bin/zlayer-dataplane ] || [ ! -x zlayer/_bin/zlayer-oci ]; then
   say "building the native parts"
   # "compat" writes a plain path; the default, an import hook, slows down every start of Python by 25 ms.

@@ -1,35 +1,55 @@
 #!/bin/bash
-# Unpacks ngtcp2 and nghttp3, the libraries of HTTP/3, into build/http3, where csrc/Makefile finds them. Debian 12 has
-# them only in its backports. apt reads those with lists of its own, so this machine gets no further source and no
-# package. The binding to GnuTLS is only for the load generator of the benchmarks. Further runs only check.
+# Compiles ngtcp2 and nghttp3, the libraries of HTTP/3, into build/http3, where csrc/Makefile finds them. Further runs
+# only check. Usage: http3.sh [FOLDER]   (with FOLDER, it only downloads the source archives into that folder)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-folder=$PWD/build/http3 work=$PWD/build/http3.new
-[ ! -f "$folder/lib/libngtcp2_crypto_gnutls.a" ] || exit 0
 
-printf '==> unpacking the libraries of HTTP/3 into build/http3\n'
-rm -rf "$folder" "$work"
-mkdir -p "$work/lists/partial" "$work/root"
-cd "$work"
-own=() packages=(libngtcp2-dev libnghttp3-dev libngtcp2-crypto-gnutls-dev)
-offered=$(apt-cache show --no-all-versions libngtcp2-dev 2>/dev/null | sed -n 's/^Version: //p') || true
-if ! dpkg --compare-versions "${offered:-0}" ge 1.11; then
-  mirror=$(apt-get indextargets --format '$(LABEL)|$(REPO_URI)' | sed -n 's/^Debian|//p' | head -n 1)
-  if [ -z "$mirror" ]; then
-    echo "This system offers no ngtcp2 1.11 or later, so the proxy is built without HTTP/3, and its tests fail." >&2
-    exit 0
-  fi
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror bookworm-backports main" >sources.list
-  own=(-o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$work/lists"
-    -o Dir::State::Status=/dev/null -o Dir::Cache::PkgCache= -o Dir::Cache::SrcPkgCache=)
+# Name, version and SHA-256 of each release archive. csrc/proxy/quic/probe.c and docs/security.md state the versions.
+LIBRARIES="\
+ngtcp2 1.24.0 7fa5ec2be0f0cbed8bc4ec89c0787dfa9d8ce678f1ed9477c52f30eb1a591207
+nghttp3 1.15.0 6da0cd06b428d32a54c58137838505d9dc0371a900bb8070a46b29e1ceaf2e0f"
+
+# Debian's mirrors have the authors' archives, but delete superseded ones. Other systems have no such mirror.
+download() { # FOLDER
+  local mirror name version sum file uri
+  mirror=$(apt-get indextargets --format '$(LABEL)|$(REPO_URI)' | sed -n 's/^Debian|//p' | sed -n 1p)
+  while read -r name version sum; do
+    file=${name}_$version.orig.tar.xz
+    for uri in ${mirror:+"${mirror%/}/pool/main/n/$name/$file"} \
+      "https://github.com/ngtcp2/$name/releases/download/v$version/$name-$version.tar.xz"; do
+      /usr/lib/apt/apt-helper -qq -o APT::Sandbox::User=root download-file "$uri" "$1/$file" "SHA256:$sum" && continue 2
+    done
+    echo "error: $name $version cannot be downloaded; let this machine reach a mirror of Debian, or github.com" >&2
+    return 1
+  done <<<"$LIBRARIES"
+}
+
+# `set -e` does not apply within a condition. Nothing needs pkg-config, which a server may lack.
+compile() { # NAME OPTION...
+  mkdir "$work/$1" && cd "$work/$1" && tar xf ../"$1"_*.orig.tar.xz --strip-components=1 --no-same-owner &&
+    ./configure --prefix="$work/ready" --libdir="$work/ready/lib" --enable-lib-only --disable-shared PKG_CONFIG=true \
+      --disable-dependency-tracking CFLAGS="-O2 -fPIC -fstack-protector-strong -D_FORTIFY_SOURCE=2" "${@:2}" &&
+    make -j2 install
+}
+
+if [ $# = 1 ]; then
+  download "$1"
+  exit
 fi
-{ { [ ${#own[@]} = 0 ] || apt-get "${own[@]}" update; } && apt-get "${own[@]}" download "${packages[@]}"; } >log 2>&1 ||
-  { tail -n 20 log >&2; echo "apt-get failed; the whole output is in $work/log" >&2; exit 1; }
-for package in *.deb; do
-  dpkg-deb --extract "$package" root
-done
-mkdir -p ready/lib
-mv root/usr/include ready/
-mv root/usr/lib/*/libngtcp2*.a root/usr/lib/*/libnghttp3.a ready/lib/
-mv ready "$folder"
+
+# The binding to GnuTLS is only for the load generator of the benchmarks.
+binding=()
+[ ! -f /usr/include/gnutls/gnutls.h ] || binding=(--with-gnutls GNUTLS_LIBS=-lgnutls)
+folder=$PWD/build/http3 work=$PWD/build/http3.new wanted="$LIBRARIES ${binding[*]}"
+[ "$(cat "$folder/versions" 2>/dev/null)" != "$wanted" ] || exit 0
+
+printf '==> compiling the libraries of HTTP/3 into build/http3\n'
+rm -rf "$work"
+mkdir -p "$work"
+download "$work"
+(compile nghttp3 && compile ngtcp2 --without-openssl "${binding[@]}") >"$work/log" 2>&1 ||
+  { tail -n 20 "$work/log" >&2; echo "error: the compiler failed; the whole output is in $work/log" >&2; exit 1; }
+printf '%s' "$wanted" >"$work/ready/versions"
+rm -rf "$folder"
+mv "$work/ready" "$folder"
 rm -rf "$work"

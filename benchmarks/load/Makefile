@@ -28,7 +28,7 @@ $(OUT)/pull_floor: pull_floor.c net.h Makefile $(SHA256)
 	$(CC) $(CFLAGS_ALL) -I../../csrc -I../../csrc/include -pthread -o $@ $< $(SHA256) -lisal -lcrypto
 pull_floor: $(OUT)/pull_floor
 
-# Not a part of `all`: it needs the libraries that packaging/http3.sh unpacks.
+# Not a part of `all`: it needs the libraries that packaging/http3.sh compiles.
 HTTP3 := ../../build/http3
 $(OUT)/h3_clients: h3_clients.c h3_client.c h3_client.h net.h Makefile
 	@mkdir -p $(OUT)

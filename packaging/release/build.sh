@@ -20,7 +20,7 @@ exec 9>build/release.lock # two runs at a time would overwrite each other's file
 flock --nonblock 9 || { say "waiting for another build of a release"; flock 9; }
 
 # The build's own system: Debian 11, so that the result runs with glibc 2.31 and every later one.
-chroot_key=$(cat "$scripts"/{chroot,sources}.sh | sha256sum)
+chroot_key=$(cat "$scripts"/{chroot,sources}.sh packaging/http3.sh | sha256sum)
 if [ "$(cat "$work/chroot.key" 2>/dev/null)" != "$chroot_key" ]; then
   say "making a build system of Debian 11 in build/release"
   rm -rf "$work"
@@ -28,6 +28,7 @@ if [ "$(cat "$work/chroot.key" 2>/dev/null)" != "$chroot_key" ]; then
   "$scripts/chroot.sh" "$root"
   install -m 755 "$scripts/sources.sh" "$root/"
   inside /sources.sh
+  packaging/http3.sh "$root/src"
   echo "$chroot_key" >"$work/chroot.key"
 fi
 

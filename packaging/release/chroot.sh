@@ -11,7 +11,5 @@ keys=/usr/share/keyrings/release-sources.gpg
 install -m 644 /usr/share/keyrings/debian-archive-keyring.gpg "$root$keys"
 mirror=$(awk '$1 == "deb" { for (i = 2; i <= NF; i++) if ($i ~ /^[a-z]+:/) { print $i; exit } }' "$root/etc/apt/sources.list")
 echo "deb-src [signed-by=$keys] $mirror trixie main" >"$root/etc/apt/sources.list.d/sources.list"
-# Only for ngtcp2 and nghttp3 (sources.sh), whose later versions have fixed assertions and a limit on useless frames.
-echo "deb-src [signed-by=$keys] $mirror trixie-backports main" >>"$root/etc/apt/sources.list.d/sources.list"
 mkdir -p "$root/src"
 chroot "$root" apt-get update -qq

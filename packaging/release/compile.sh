@@ -52,15 +52,12 @@ install_compiler() {
   # shellcheck disable=SC2086
   [ -z "$missing" ] || step "the compiler cannot be installed" "apt-get install$missing" \
     apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S $missing
-  install_http3
 }
 
 # Without these libraries the proxy is compiled without HTTP/3, which `zlayer status` reports if an endpoint asks for it.
 install_http3() {
-  version=$(apt-cache policy libngtcp2-dev | sed -n 's/^ *Candidate: \([0-9]\)/\1/p')
-  dpkg --compare-versions "${version:-0}" ge 1.11 || return 0
-  apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=$APT_WAIT_S libngtcp2-dev libnghttp3-dev >>"$log" 2>&1 ||
-    echo "warning: apt cannot install libngtcp2-dev and libnghttp3-dev, so the proxy is compiled without HTTP/3; see $log" >&2
+  bash packaging/http3.sh >>"$log" 2>&1 ||
+    echo "warning: ngtcp2 and nghttp3 cannot be downloaded or compiled, so the proxy is compiled without HTTP/3; see $log" >&2
 }
 
 pip() { "$environment/bin/python3" -m pip --disable-pip-version-check --no-cache-dir --no-input "$@"; }
@@ -89,6 +86,7 @@ echo 1000 >/proc/self/oom_score_adj
 export TMPDIR="$PWD/tmp" # Debian 13 has /tmp in memory
 mkdir "$TMPDIR"
 
+install_http3
 make -s -C csrc >/dev/null 2>&1 & # beside pip, which uses one CPU; install_zlayer reports errors
 programs=$!
 trap 'kill $programs 2>/dev/null && wait $programs 2>/dev/null' EXIT

@@ -16,7 +16,7 @@ VERSION = (ROOT / "zlayer" / "__init__.py").read_text("utf-8").partition('__vers
 FILES = (
     *("LICENSE", "README.md", "pyproject.toml", "setup.py"),
     *("packaging/apt.txt", "packaging/pip.lock", "packaging/release/*.lock", "packaging/release/compile.sh"),
-    *("csrc/Makefile", "csrc/sources.mk", "csrc/**/*.[ch]"),
+    *("packaging/http3.sh", "csrc/Makefile", "csrc/sources.mk", "csrc/**/*.[ch]"),
     "zlayer/**/*",
 )
 # Results of builds, tests of the C code, and the hidden files of editors and file managers

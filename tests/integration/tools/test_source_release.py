@@ -74,3 +74,11 @@ def test_every_requirement_is_pinned_with_hashes(lock: str, required: list[str])
     pins = dict(re.findall(r"^([\w-]+)==(\S+) (?:;.*)?\\\n +--hash=sha256:", text, re.MULTILINE))
     for requirement in map(Requirement, required):
         assert pins[canonicalize_name(requirement.name)] in requirement.specifier, requirement
+
+
+@pytest.mark.parametrize("library", ["ngtcp2", "nghttp3"])
+def test_the_libraries_of_http3_have_the_pinned_and_documented_versions(library: str) -> None:
+    assert "packaging/http3.sh" in SOURCE["source_files"]()
+    (version,) = re.findall(rf"^{library} (\S+) ", (ROOT / "packaging/http3.sh").read_text(), re.MULTILINE)
+    assert f'_VERSION "{version}"' in (ROOT / "build/http3/include" / library / "version.h").read_text()
+    assert f"{library} {version}" in (ROOT / "docs/security.md").read_text()

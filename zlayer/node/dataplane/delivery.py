@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 APPLY_TIMEOUT_S = 15.0  # above the 10 s that the supervisor waits for a worker that is restarting
 _LACKS_HTTP3 = (
     "this proxy was built without the libraries of HTTP/3, so visitors use TCP; "
-    "try: install a release archive, or compile zlayer with libngtcp2-dev 1.11 and libnghttp3-dev 1.8 or later"
+    "try: install a release archive, or run packaging/http3.sh in the source before you compile zlayer"
 )
 
 

@@ -372,14 +372,12 @@ def test_a_mirror_without_git_lfs_does_not_end_the_setup(lacking: Path, monkeypa
 
 
 def test_the_compilation_continues_without_the_libraries_of_http3(lacking: Path) -> None:
-    """The package lists of a node that has all other packages may be too old for the mirror."""
+    """The server reaches none of their sources."""
     functions = (ROOT / "packaging/release/compile.sh").read_text().partition("\ncommand -v apt-get")[0]
-    fakes = "apt-cache() { echo '  Candidate: 1.11.0-1'; }; dpkg() { :; }"
-    script = f'{functions}\n{fakes}\n: >"$log"; install_http3'
-    log = lacking / "build.log"
-    env = {"PATH": f"{lacking}:/usr/bin:/bin", "APT_LOG": str(lacking / "log"), "APT_UNKNOWN": "libngtcp2-dev"}
-    argv = ["bash", "-c", script, ROOT / "packaging/release/compile.sh", lacking, log]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=20, env=env | {"NEEDRESTART_SUSPEND": "1"})
+    (lacking / "packaging/release").mkdir(parents=True)
+    (lacking / "packaging/http3.sh").write_text("exit 1")
+    argv = ["sh", "-c", f"{functions}\ninstall_http3", lacking / "packaging/release/compile.sh", lacking, "build.log"]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=20)
     assert (done.returncode, "without HTTP/3" in done.stderr) == (0, True)
 
 
