@@ -269,12 +269,29 @@ static void h3_finish(struct zl_thread *t, struct zl_exchange *x) {
     detach_exchange(s);
 }
 
+/* Answer without the exchange, which has ended. Returns whether that was possible. */
+static bool send_bad_gateway(struct zl_h3_stream *s) {
+    static const nghttp3_nv STATUS = {(const uint8_t *)":status", (const uint8_t *)"502", 7, 3, NGHTTP3_NV_FLAG_NONE};
+    s->is_answered = s->is_response_ended = true;
+    return nghttp3_conn_submit_response(s->connection->h3, s->id, &STATUS, 1, NULL) == 0;
+}
+
+/* Chromium takes a reset without a head for a fault of QUIC, and repeats the request over TCP, whatever its method. A
+ * reset also discards a head that is not acknowledged. So a client whose request the app may have gets a head first. */
 static void h3_abort(struct zl_thread *t, struct zl_exchange *x) {
     (void)t;
-    zl_h3_stream_reset(x->client.h3_stream, zl_phase_is_answered(x->phase) ? NGHTTP3_H3_INTERNAL_ERROR
-                                            : x->request.is_unprocessed    ? NGHTTP3_H3_REQUEST_REJECTED
-                                                                           : NGHTTP3_H3_REQUEST_CANCELLED);
-    detach_exchange(x->client.h3_stream);
+    struct zl_h3_stream *s = x->client.h3_stream;
+    bool needs_head =
+        can_send(s) && !s->is_head_acked && !x->request.is_unprocessed && x->record.reason != ZL_REASON_CLIENT_TIMEOUT;
+    s->exchange = NULL;
+    s->is_reset_due = needs_head && s->is_answered;
+    if (needs_head && (s->is_answered || send_bad_gateway(s)))
+        await_acknowledgement(s);
+    else
+        zl_h3_stream_reset(s, zl_phase_is_answered(x->phase) ? NGHTTP3_H3_INTERNAL_ERROR
+                              : x->request.is_unprocessed    ? NGHTTP3_H3_REQUEST_REJECTED
+                                                             : NGHTTP3_H3_REQUEST_CANCELLED);
+    detach_exchange(s);
 }
 
 static const struct zl_frontend FRONTEND = {
@@ -333,6 +350,8 @@ static void start_request(struct zl_thread *t, struct zl_h3_stream *s) {
 }
 
 static void run_stream(struct zl_thread *t, struct zl_h3_stream *s) {
+    if (s->is_reset_due && s->is_head_acked)
+        zl_h3_stream_reset(s, NGHTTP3_H3_INTERNAL_ERROR);
     if (s->is_start_due && can_send(s))
         start_request(t, s);
     s->is_start_due = false;
@@ -357,6 +376,8 @@ static void time_out_stream(struct zl_thread *t, struct zl_h3_stream *s) {
     s->deadline_ns = ZL_TIMER_NEVER;
     if (s->is_reset) {
         zl_quic_fail(s->connection, NGHTTP3_H3_GENERAL_PROTOCOL_ERROR);
+    } else if (s->is_reset_due) {
+        zl_h3_stream_reset(s, NGHTTP3_H3_INTERNAL_ERROR);
     } else if (s->exchange != NULL && zl_timeout_is_client_slow(t, s->exchange)) {
         zl_exchange_time_out_client(t, s->exchange);
     } else if (s->exchange != NULL) {

@@ -225,7 +225,13 @@ static int on_stream_data(ngtcp2_conn *conn, uint32_t flags, int64_t id, uint64_
 }
 
 static int on_stream_acked(ngtcp2_conn *conn, int64_t id, uint64_t offset, uint64_t bytes, void *user, void *stream) {
-    (void)conn, (void)offset, (void)stream;
+    (void)conn;
+    struct zl_h3_stream *s = stream;
+    if (s != NULL && s->head_end_offset != 0 && offset + bytes >= s->head_end_offset) {
+        s->is_head_acked = true;
+        if (s->is_reset_due)
+            zl_h3_stream_schedule(s);
+    }
     connection_of(user)->black_hole.acked_bytes += bytes;
     zl_quic_check_h3(user, nghttp3_conn_add_ack_offset(connection_of(user)->h3, id, bytes));
     return quic_result_of(user);
@@ -315,11 +321,18 @@ void zl_h3_set_callbacks(ngtcp2_callbacks *callbacks) {
 
 /* --- output --- */
 
-/* Without the flag, which ngtcp2 has from 1.12 on, a packet that is a few bytes short ends its segmented datagram. */
-#ifndef NGTCP2_WRITE_STREAM_FLAG_PADDING
-#define NGTCP2_WRITE_STREAM_FLAG_PADDING 0u
-#endif
+/* Count a stream's bytes that ngtcp2 has taken, until the end of the response's head is known. nghttp3 offers all that
+ * it has queued, so the first offer after the head was submitted contains the head. */
+static void find_head_end(struct zl_quic *q, int64_t id, const nghttp3_vec *parts, size_t count, uint64_t taken) {
+    struct zl_h3_stream *s = ngtcp2_conn_get_stream_user_data2(q->conn, id);
+    if (s == NULL || s->head_end_offset != 0)
+        return;
+    if (s->is_answered && count > 0)
+        s->head_end_offset = s->written_bytes + nghttp3_vec_len(parts, count);
+    s->written_bytes += taken;
+}
 
+/* Without padding, a packet that is a few bytes short would end its segmented datagram. */
 size_t zl_h3_write_packet(struct zl_quic *q, ngtcp2_path *path, uint8_t *out, size_t room, uint64_t now_ns) {
     while (q->error == 0) {
         nghttp3_vec parts[PARTS_MAX];
@@ -340,6 +353,7 @@ size_t zl_h3_write_packet(struct zl_quic *q, ngtcp2_path *path, uint8_t *out, si
         ngtcp2_ssize bytes = ngtcp2_conn_writev_stream(q->conn, path, NULL, out, room, &taken, flags, id, offered,
                                                        (size_t)count, now_ns);
         if (taken >= 0) {
+            find_head_end(q, id, parts, (size_t)count, (uint64_t)taken);
             q->thread->tls.content_out += (uint64_t)taken;
             q->black_hole.sent_bytes += (uint64_t)taken;
             zl_quic_check_h3(q, nghttp3_conn_add_write_offset(q->h3, id, (size_t)taken));

@@ -133,6 +133,29 @@ async def test_a_response_that_breaks_off_is_reset_and_others_continue(plane: Pl
             assert (await client.ask()).body == b"0123456789"
 
 
+@pytest.mark.parametrize("body", [b"", b"Thank"])
+@pytest.mark.parametrize("lost_datagrams", [0, 3])
+async def test_the_head_of_a_broken_response_arrives_before_the_reset(
+    plane: Plane, body: bytes, lost_datagrams: int
+) -> None:
+    """Chromium repeats a POST over TCP if its stream is reset without a head."""
+
+    async def crash(request: Message, writer: asyncio.StreamWriter) -> None:
+        losses = iter([True] * lost_datagrams)
+        client.loses = lambda: next(losses, False)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n" + body)
+        writer.close()
+
+    async with http_backend(crash) as up:
+        serve_h3(plane, with_http3(route(backend(up.port))))
+        async with h3_client(plane.port) as client:
+            for _ in range(10):
+                stream = client.start("/order", method="POST", ends=False)
+                client.h3.send_data(stream, b"one shirt", end_stream=True)
+                response = await client.finish(stream)
+                assert ([head[":status"] for head in response.heads], response.reset) == (["200"], h3.INTERNAL_ERROR)
+
+
 async def test_trailers_pass_in_both_directions(plane: Plane) -> None:
     received = bytearray()
 
