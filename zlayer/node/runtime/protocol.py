@@ -165,7 +165,7 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """What a container uses now. Memory excludes page cache that the kernel can reclaim at once."""
+    """What a container uses now. Memory excludes the file cache, which the kernel can reclaim and replicas share."""
 
     cpu_ns: int  # since the container's creation, all cores together
     memory_bytes: int

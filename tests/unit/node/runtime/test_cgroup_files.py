@@ -1,10 +1,13 @@
 """Reading and writing control group files, laid out as in the kernel's cgroup-v2.rst."""
 
+import contextlib
+
 import pytest
 
 from zlayer.errors import ConflictError
 from zlayer.node.runtime.cgroups.cgroup_limits import shares_of, writes_v1, writes_v2
 from zlayer.node.runtime.cgroups.cgroups import Cgroups, Hierarchies
+from zlayer.node.runtime.cgroups.statistics import CgroupStatistics
 from zlayer.node.runtime.protocol import ResourceLimits, Usage
 
 CONTAINER = "zl-0123456789abcdef"
@@ -41,12 +44,26 @@ def v2(tmp_path):
 def test_usage_of_v2(v2):
     cgroups, folder = v2
     cgroups.measure(CONTAINER)
-    assert cgroups.usage(CONTAINER, 64 * MIB) == Usage(2_500_000_000, 40 * MIB, 64 * MIB, 5, 3, 12.5, None, 0.0)
+    assert cgroups.usage(CONTAINER, 64 * MIB) == Usage(2_500_000_000, 30 * MIB, 64 * MIB, 5, 3, 12.5, None, 0.0)
     (folder / "pids.current").write_text("6\n")
     assert cgroups.usage(CONTAINER, None).pids == 6  # read by the same open file
     cgroups.close()
     assert cgroups.oom_kills(CONTAINER) == 1
     assert not cgroups.is_frozen(CONTAINER)
+
+
+@pytest.mark.parametrize("active_mib", [0, 300, 600])
+@pytest.mark.parametrize("is_v1", [False, True])
+def test_the_file_cache_is_no_usage_on_either_of_the_kernels_lists(tmp_path, is_v1, active_mib):
+    prefix = "total_" if is_v1 else ""
+    stat = f"{prefix}inactive_file {(600 - active_mib) * MIB}\n{prefix}active_file {active_mib * MIB}\n"
+    used = str(610 * MIB)
+    files = {"memory.stat": stat, "memory.current": used, "memory.usage_in_bytes": used, "cpuacct.usage": "1"}
+    for name, text in (V2 | files).items():
+        (tmp_path / name).write_text(text)
+    folders = dict.fromkeys(("cpu", "cpuacct", "memory", "pids"), tmp_path)
+    with contextlib.closing(CgroupStatistics(is_v1, folders, None)) as statistics:
+        assert statistics.read(None).memory_bytes == 10 * MIB
 
 
 def test_limits_of_v2(v2):

@@ -38,13 +38,15 @@ class CgroupStatistics:
     def read(self, memory_limit_bytes: int | None) -> Usage:
         """Return the present usage. Raises OSError when the control groups were removed."""
         cpu, memory = _read(self._cpu), int(_read(self._memory))
-        inactive = _field(_read(self._memory_stat), b"total_inactive_file" if self._is_v1 else b"inactive_file")
+        stat, prefix = _read(self._memory_stat), b"total_" if self._is_v1 else b""
+        # The kernel moves cached files between both lists at any time, and reclaims from both. tmpfs is on neither.
+        cached = _field(stat, prefix + b"inactive_file") + _field(stat, prefix + b"active_file")
         shares = [
             None if descriptor is None else _pressure_10s(_read(descriptor)) for descriptor in self._pressure
         ] or [None] * 3
         return Usage(
             int(cpu) if self._is_v1 else _field(cpu, b"usage_usec") * 1000,
-            max(0, memory - inactive),
+            max(0, memory - cached),
             memory_limit_bytes,
             int(_read(self._pids)),
             _field(_read(self._forks), b"max"),
