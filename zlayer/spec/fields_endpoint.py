@@ -371,9 +371,9 @@ ENDPOINT = _EndpointTable(
             "collected:\n\n"
             "- one that arrives within a second;\n"
             "- one with Upgrade, Content-Range, Tus-Resumable or an `Upload-` header;\n"
-            "- one without Content-Length, unless it is a form, JSON, XML, PDF or image, or the app is gunicorn or "
-            "has no keep-alive. It then gets that header;\n"
-            "- one with Expect, unless it is a form or the app has no keep-alive.",
+            "- one without Content-Length, unless it is a form, JSON, XML, PDF or image, or the app is gunicorn, "
+            "has no keep-alive or has not answered yet. It then gets that header;\n"
+            "- one with Expect, unless it is a form, the app has no keep-alive, or such an app needs its length.",
         ),
         Field(
             "load_shedding",

@@ -287,7 +287,7 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
             break;
         }
         if (bc->is_unanswered)
-            zl_upload_note_server(t, x, &r->fields);
+            zl_upload_note_server(t, x, r);
         zl_reuse_set_unanswered(t, bc, false);
         report_status(t, x, r->status);
         zl_exchange_note_head(t, x);

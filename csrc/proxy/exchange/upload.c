@@ -60,27 +60,34 @@ static bool is_document(const struct zl_headers *h) {
            starts_with(type, ZL_STR("image/")) || is_form(h);
 }
 
-void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *fields) {
-    const struct zl_header *server = zl_headers_find_name(fields, ZL_STR("server"));
+/* gunicorn keeps connections, but its apps read no chunks. A response that closes its connection shows nothing yet. */
+void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_response *r) {
+    const struct zl_header *server = zl_headers_find_name(&r->fields, ZL_STR("server"));
     bool is_wsgi = server != NULL && starts_with(server->value, ZL_STR("gunicorn"));
-    if (!x->is_asking)
-        atomic_store_explicit(&t->shared->reuse[x->route.endpoint_slot].wsgi_key, is_wsgi ? x->record.endpoint_key : 0,
-                              memory_order_relaxed);
+    if (!x->is_asking && (is_wsgi || r->keep_alive))
+        atomic_store_explicit(&t->shared->reuse[x->route.endpoint_slot].chunks_key,
+                              is_wsgi ? 0 : x->record.endpoint_key, memory_order_relaxed);
+}
+
+/* Has a response shown that the app is no WSGI server, to which a body in chunks may be empty? */
+static bool reads_chunks(const struct zl_thread *t, const struct zl_exchange *x) {
+    uint64_t key = atomic_load_explicit(&t->shared->reuse[x->route.endpoint_slot].chunks_key, memory_order_relaxed);
+    return key != 0 && key == x->record.endpoint_key && !zl_reuse_is_app_closing(t, x);
 }
 
 /* Should a body without a length get one? That drops trailers, and S3 clients may sign their Transfer-Encoding. */
 static bool needs_length(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *h) {
-    uint64_t wsgi_key = atomic_load_explicit(&t->shared->reuse[x->route.endpoint_slot].wsgi_key, memory_order_relaxed);
-    return (is_document(h) || zl_reuse_is_app_closing(t, x) || (wsgi_key != 0 && wsgi_key == x->record.endpoint_key)) &&
-           zl_headers_find_name(h, ZL_STR("trailer")) == NULL &&
+    return (is_document(h) || !reads_chunks(t, x)) && zl_headers_find_name(h, ZL_STR("trailer")) == NULL &&
            zl_headers_find_name(h, ZL_STR("x-amz-content-sha256")) == NULL;
 }
 
 /* With Expect, a client such as one of S3 waits for the app's refusal. Asking the app first and collecting afterwards
- * would send the request twice. So the proxy answers for the app only if the body is a form, or if the app would block
- * a whole process on it. */
+ * would send the request twice. So the proxy answers for the app only if the body is a form, if the app would block a
+ * whole process on it, or if the app may need the body's length. */
 static bool may_continue(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r) {
-    return r->expect_continue && !x->request.is_login && (is_form(&r->fields) || zl_reuse_is_app_closing(t, x));
+    bool may_lack_length = r->body != ZL_BODY_LENGTH && !reads_chunks(t, x);
+    return r->expect_continue && !x->request.is_login &&
+           (is_form(&r->fields) || zl_reuse_is_app_closing(t, x) || may_lack_length);
 }
 
 bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Collects the body of a slow upload before a backend is chosen, so that a slow client does not occupy the backend.
- * A body without a length is collected unless it may be a stream, and gets a Content-Length: to Django and uWSGI, a
- * body in chunks is empty. */
+ * A body without a length is collected and gets a Content-Length: to Django and uWSGI, a body in chunks is empty. One
+ * that may be a stream is relayed as it comes, once a response has shown that the app is another server. */
 #ifndef ZL_PROXY_UPLOAD_H
 #define ZL_PROXY_UPLOAD_H
 
@@ -9,7 +9,7 @@
 #include "proxy/exchange/verdict.h"
 
 /* Learn the app's server from the first response on a connection. */
-void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *fields);
+void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_response *r);
 
 /* Return whether this request, whose body is incomplete or chunked, may be collected. */
 bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,

@@ -46,7 +46,7 @@ enum zl_role {
 /* What an endpoint's app does with its connections (exchange/reuse.h). All threads write it; relaxed. */
 struct zl_reuse {
     _Atomic uint64_t closing_key; /* the endpoint's key if the app closes each connection, else 0 */
-    _Atomic uint64_t wsgi_key;    /* the same if the app's server is gunicorn (exchange/upload.h) */
+    _Atomic uint64_t chunks_key;  /* the same if the app is known to read a body in chunks (exchange/upload.h) */
     _Atomic uint64_t distrusted_until_ns;
     _Atomic uint32_t proven; /* requests of the probation so far */
     _Atomic bool is_risked;  /* one of them is on a reused connection now */

@@ -15,6 +15,7 @@ from rig.node.dataplane.proxy import (
     HttpBackend,
     Message,
     Plane,
+    allow_streams,
     ask,
     backend,
     connected,
@@ -321,6 +322,7 @@ async def test_bodies_are_forwarded_in_both_directions_at_once(plane: Plane) -> 
             if line == b"0\r\n":
                 break
 
+    await allow_streams(plane)
     async with raw_backend(echo) as port:
         plane.serve(route(backend(port)))
         async with connected(plane.port) as (reader, writer):

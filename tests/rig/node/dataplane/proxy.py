@@ -516,3 +516,13 @@ def nginx_backend(folder: Path, *, big_bytes: int = 0) -> Iterator[int]:
 
 until = functools.partial(waiting.until, deadline_s=CALL_S)
 wait_until = functools.partial(waiting.wait_until, deadline_s=CALL_S)
+
+
+async def allow_streams(plane: Plane, service: str = "web") -> None:
+    """Let an endpoint answer twice on one connection. Until its first answer, the proxy collects each request body
+    without a length."""
+    async with http_backend() as app:
+        plane.serve(route(backend(app.port), service=service))
+        async with connected(plane.port) as (reader, writer):
+            writer.write(b"GET / HTTP/1.1\r\nHost: test\r\n\r\n" * 2)
+            assert [(await read_response(reader)).status for _ in range(2)] == [200, 200]

@@ -1,7 +1,18 @@
 """Requests that two parsers could interpret differently never reach a backend."""
 
 import pytest
-from rig.node.dataplane.proxy import Plane, backend, connected, http_backend, ok, read_head, read_response, route, until
+from rig.node.dataplane.proxy import (
+    Plane,
+    allow_streams,
+    backend,
+    connected,
+    http_backend,
+    ok,
+    read_head,
+    read_response,
+    route,
+    until,
+)
 
 pytestmark = pytest.mark.root
 
@@ -73,6 +84,7 @@ async def test_an_ambiguous_request_is_refused_and_the_connection_closed(plane: 
 
 
 async def test_an_invalid_later_chunk_closes_both_connections(plane: Plane) -> None:
+    await allow_streams(plane)
     async with http_backend() as up:
         plane.serve(route(backend(up.port)))
         async with connected(plane.port) as (reader, writer):

@@ -11,6 +11,7 @@ from rig.node.dataplane.h2_client import PREFACE, h2_client, raw_h2
 from rig.node.dataplane.proxy import (
     Message,
     Plane,
+    allow_streams,
     ask,
     backend,
     connected,
@@ -154,6 +155,7 @@ async def test_request_trailers_are_forwarded_except_framing_and_routing_fields(
         writer.write(ok())
         await reader.read()
 
+    await allow_streams(plane)
     async with raw_backend(serve) as port:
         plane.serve(route(backend(port)))
         async with h2_client(plane.port) as client:
@@ -246,6 +248,7 @@ async def test_a_reset_stream_ends_only_its_own_request(plane: Plane) -> None:
 @pytest.mark.parametrize("fault", ["trailers", "window"])
 async def test_a_stream_error_during_a_response_ends_only_that_stream(plane: Plane, fault: str) -> None:
     window = 65535
+    await allow_streams(plane, "early")
     async with http_backend(ok(b"x" * 3_000_000)) as up, raw_backend(answer_at_once) as early:
         plane.serve(route(backend(up.port)), route(backend(early), service="early", path="/early"))
         worker = plane.hello().worker_pid
@@ -323,6 +326,7 @@ async def test_an_early_response_stops_the_upload(plane: Plane) -> None:
         writer.write(ok(b"enough", "Connection: close", status="403 Forbidden"))
         await reader.read()
 
+    await allow_streams(plane)
     async with raw_backend(serve) as port:
         plane.serve(route(backend(port)))
         async with h2_client(plane.port) as client:
@@ -339,6 +343,7 @@ async def test_a_client_may_finish_a_refused_upload_before_it_reads(plane: Plane
         writer.write(ok(b"x" * answer_bytes, "Connection: close", status="413 Content Too Large"))
         await reader.read()
 
+    await allow_streams(plane)
     async with raw_backend(serve) as port:
         plane.serve(route(backend(port)))
         async with h2_client(plane.port, reads_all=False, initial_window=1000) as client:

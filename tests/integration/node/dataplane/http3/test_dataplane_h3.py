@@ -16,6 +16,7 @@ from rig.node.dataplane.h3_client import HOST, h3_client, serve_h3, with_http3
 from rig.node.dataplane.proxy import (
     Message,
     Plane,
+    allow_streams,
     backend,
     http_backend,
     listening,
@@ -168,6 +169,7 @@ async def test_trailers_pass_in_both_directions(plane: Plane) -> None:
         if isinstance(event, h2.events.StreamEnded):
             await peer.answer(event.stream_id or 0, b"grpc", [("grpc-status", "0")])
 
+    await allow_streams(plane)
     async with raw_backend(record) as port, h2_backend(react) as h2c:
         grpc = route(backend(h2c.port), service="grpc", path="/grpc", upstream="h2c")
         serve_h3(plane, with_http3(route(backend(port))), with_http3(grpc))

@@ -12,6 +12,7 @@ from rig.earlier_release import earlier_release
 from rig.node.dataplane.h2_client import h2_client
 from rig.node.dataplane.proxy import (
     Plane,
+    allow_streams,
     backend,
     connected,
     get,
@@ -182,6 +183,7 @@ async def test_such_an_upload_reaches_the_app_with_its_first_byte(plane: Plane, 
         writer.write(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")
         await reader.read()
 
+    await allow_streams(plane)
     async with raw_backend(refuse) as port:
         routes = (msgspec.structs.replace(route(backend(port)), buffering=fields != "off"),)
         plane.apply(

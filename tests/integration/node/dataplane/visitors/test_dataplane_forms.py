@@ -132,3 +132,23 @@ async def test_a_chunked_body_gets_a_length_unless_it_may_be_a_stream(
         head = CHUNKED.replace(FORM.encode(), f"Content-Type: {content}".encode())
         assert (await ask(plane.port, head + b"2\r\n{}\r\n0\r\n\r\n")).status == 200
         assert (app.requests[-1].header("content-length"), app.requests[-1].body) == (length, b"{}")
+
+
+@pytest.mark.parametrize("expect", ["", f"\r\n{EXPECT}"])
+@pytest.mark.parametrize(
+    "first", [None, ok(b"", "Server: gunicorn"), ok(b"", "Connection: close", status="404 Not Found")]
+)
+async def test_a_chunked_body_gets_a_length_until_the_app_is_known_to_read_chunks(
+    plane: Plane, first: bytes | None, expect: str
+) -> None:
+    async with http_backend(first or ok(b"")) as app:
+        plane.serve(route(backend(app.port)))
+        if first is not None:
+            await get(plane.port)
+        async with connected(plane.port) as (reader, writer):
+            writer.write(CHUNKED.replace(FORM.encode(), f"Content-Type: text/csv{expect}".encode()))
+            if expect:
+                assert (await read_head(reader)).status == 100
+            writer.write(b"5\r\nann,7\r\n0\r\n\r\n")
+            await read_response(reader)
+        assert (app.requests[-1].header("content-length"), app.requests[-1].body) == ("5", b"ann,7")
