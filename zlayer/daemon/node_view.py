@@ -91,6 +91,7 @@ def report_checks(node: Node, view: Callable[[], NodeView]) -> None:
 
     node.agent.stats.read_checks = read_checks
     node.agent.stats.read_failing = node.results.failing
+    node.agent.isolation.read_failing = node.results.list_failing_now
     node.agent.stats.read_failing_paths = lambda: node.history.failing_paths
     node.agent.stats.read_turned_away = lambda: node.history.turned_away
     node.agent.stats.read_hung = lambda: node.hung.found

@@ -18,6 +18,7 @@ from zlayer.node.dataplane.results_core import (
     Streak,
     add_own_result,
     add_sample,
+    is_failing_now,
     is_outage,
     must_ask,
 )
@@ -51,6 +52,14 @@ class RequestResults:
             if is_outage(streak, after_s)
         )
         return failing if failing or self._clock.now() > self._started_at + 2 * after_s else None
+
+    def list_failing_now(self) -> set[tuple[str, str]]:
+        """Return the deployment's key and the service of each outage whose latest requests have failed."""
+        return {
+            (deployment.lower(), service)
+            for (deployment, service, _), streak in self._streaks.items()
+            if is_outage(streak, self._limits.requests_after_s) and is_failing_now(streak)
+        }
 
     async def turn(self) -> None:
         """Wait, and take a sample."""

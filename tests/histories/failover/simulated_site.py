@@ -61,9 +61,7 @@ class SimulatedSite:
             state=SimpleNamespace(assignment=_REPLICA), status=lambda: SimpleNamespace(is_ready=True, healthy_since=0.0)
         )
         replicas = {"web": replica} if machine is self._home else {}
-        isolation = Isolation(
-            replicas, VirtualClock(), machine.fence.servers, SimpleNamespace(read_failing=tuple, disk=None)
-        )
+        isolation = Isolation(replicas, VirtualClock(), machine.fence.servers, SimpleNamespace(disk=None))
         isolation.reaches_any_node = reaches_any
         self._isolations[machine.name] = isolation
         peers = [SimpleNamespace(node=other.name) for other in others]

@@ -98,6 +98,12 @@ def is_outage(streak: Streak, after_s: float) -> bool:
     return streak.last_at - streak.since >= after_s and streak.samples >= LEAST_SAMPLES and is_enough
 
 
+def is_failing_now(streak: Streak) -> bool:
+    """Return whether the last own request, or a visitor's request since then, has failed. An outage lasts without that
+    while visitors stay away."""
+    return streak.last_at >= streak.asked_at
+
+
 def may_be_long_polling(streak: Streak) -> bool:
     """Return whether the streak depends on unanswered requests, which an app may hold on purpose."""
     return streak.total.errors <= max(streak.total.answered, streak.total.unanswered)

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from zlayer.config import SpecLimits
+from zlayer.config import NoticeLimits, SpecLimits
+from zlayer.daemon.request_results import RequestResults
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.deployment import Timeouts
 from zlayer.model.edge.routing import Listener, Route, Routing
@@ -93,9 +94,10 @@ async def test_failed_requests_are_forgotten_when_a_replica_of_their_deployment_
     async def reaches_none() -> bool:
         return False
 
-    now, replicas, failing = [1000.0], {"web": ready("web")}, [SimpleNamespace(deployment="Shop", service="web")]
-    clock, stats = SimpleNamespace(now=lambda: now[0], sleep=pass_time), SimpleNamespace(read_failing=lambda: failing)
-    isolation = Isolation(replicas, clock, SimpleNamespace(silent_s=0.0), stats)
+    now, replicas = [1000.0], {"web": ready("web")}
+    clock = SimpleNamespace(now=lambda: now[0], sleep=pass_time)
+    isolation = Isolation(replicas, clock, SimpleNamespace(silent_s=0.0), SimpleNamespace())
+    isolation.read_failing = lambda: {("shop", "web")}
     routing = Routing(revision=1, listeners=(listener("web", internal=False),))
     isolation.orders = SimpleNamespace(routing=routing, peers=[SimpleNamespace(node="b")], silent={"b"})
     isolation.reaches_any_node = reaches_none
@@ -105,3 +107,45 @@ async def test_failed_requests_are_forgotten_when_a_replica_of_their_deployment_
     assert await check_for(60) == {False}  # the proxy still reports the earlier failures
     await check_for(30)
     assert isolation.is_useless
+
+
+@pytest.mark.parametrize(
+    ("while_broken", "afterwards"),
+    [("error", "answered"), ("error", "unknown"), ("answered", "answered"), ("unknown", "unknown")],
+)
+async def test_the_last_node_gets_visitors_within_30_s_of_its_apps_recovery(while_broken: str, afterwards: str) -> None:
+    """The parameters are the results of the node's own requests. Visitors come only while the node is ready."""
+
+    async def returns(value: object) -> object:
+        return value
+
+    now, counts, public = [1000.0], [0, 0, 0], listener("web", internal=False)
+    clock = SimpleNamespace(now=lambda: now[0], sleep=returns)
+    counters, slots = SimpleNamespace(results=lambda _: counts), {("Shop", "web", ""): 0}
+    results = RequestResults(
+        SimpleNamespace(counters=counters, endpoint_slots=slots, listeners=(public,)), clock, NoticeLimits()
+    )
+    status = SimpleNamespace(is_ready=True, healthy_since=1.0)
+    replicas = {"web": SimpleNamespace(state=SimpleNamespace(assignment=replica("web")), status=lambda: status)}
+    isolation = Isolation(replicas, clock, SimpleNamespace(silent_s=0.0), SimpleNamespace())
+    isolation.read_failing = results.list_failing_now
+    isolation.reaches_any_node = lambda: returns(False)
+    routing = Routing(revision=1, listeners=(public,))
+    isolation.orders = SimpleNamespace(routing=routing, peers=[SimpleNamespace(node="b")], silent={"b"})
+
+    async def run_for(seconds_s: int, *, is_broken: bool) -> list[bool]:
+        results._ask = lambda _: returns(while_broken if is_broken else afterwards)
+        verdicts = []
+        for _ in range(seconds_s // 5):
+            now[0] += 5
+            if not isolation.is_useless:
+                counts[1 if is_broken else 0] += 100
+            await isolation.turn()
+            await results.turn()
+            verdicts.append(isolation.is_useless)
+        return verdicts
+
+    assert any(await run_for(100, is_broken=True))
+    assert (all if while_broken == "error" else any)(await run_for(200, is_broken=True))
+    await run_for(20, is_broken=False)
+    assert not any(await run_for(100, is_broken=False))

@@ -14,8 +14,6 @@ from zlayer.node.agent.reports import StatsReporter
 CHECK_S = 5.0
 SERVERS_SILENT_S = 10.0
 UNANSWERED_CHECKS = 3  # in a row
-# A node that visitors avoid gets no requests that could show its recovery, so it tries again after this time
-FAILURE_KEPT_S = 300.0
 FAILURE_WINDOW_S = 75.0  # requests that have failed are reported for a minute, and counted at intervals
 CUT_OFF = "it reaches no other node, and none of its sites works without them"
 BROKEN_SERVER = "its disk does not work"
@@ -43,7 +41,9 @@ class Isolation:
         self._servers = servers
         self._stats = stats
         self._unanswered = 0
-        self._failed_at: dict[ServiceKey, float] = {}
+        # A node that visitors avoid gets no requests that could show its recovery. So a service counts as failing only
+        # until one of the node's own requests does not fail
+        self.read_failing: Callable[[], set[ServiceKey]] = set
         self.orders: NodeOrders | None = None
         self.reaches_any_node: Callable[[], Awaitable[bool]] = _reaches_any
         self._ready: set[tuple[AllocationId, float | None]] | None = None  # with their start of health; None: not noted
@@ -60,7 +60,7 @@ class Isolation:
         await self._clock.sleep(round_to_second(CHECK_S))
         orders, now = self.orders, self._clock.now()
         if orders is None or not self._may_be_cut_off(orders) or await self.reaches_any_node():
-            self._unanswered, self._failed_at, self._ready, self._forgiven_until = 0, {}, None, {}
+            self._unanswered, self._ready, self._forgiven_until = 0, None, {}
             self.why_useless = BROKEN_SERVER if orders is not None and await self._is_broken_server(orders) else ""
             return
         self._unanswered += 1
@@ -82,13 +82,7 @@ class Isolation:
             self._forgiven_until[deployment] = now + FAILURE_WINDOW_S
 
     def _list_failing(self, now: float) -> set[ServiceKey]:
-        self._failed_at |= {(one.deployment.lower(), one.service): now for one in self._stats.read_failing() or ()}
-        self._failed_at = {
-            key: at
-            for key, at in self._failed_at.items()
-            if self._forgiven_until.get(key[0], 0.0) < at and now < at + FAILURE_KEPT_S
-        }
-        return set(self._failed_at)
+        return {key for key in self.read_failing() if self._forgiven_until.get(key[0], 0.0) < now}
 
     async def _is_broken_server(self, orders: NodeOrders) -> bool:
         """The store is on the broken disk, so the only server cannot record that the cluster should avoid it."""
