@@ -114,6 +114,26 @@ class NetworkConfig(msgspec.Struct, frozen=True):
     repair_rest_s: float = 1.0  # minimum pause between two repairs, in case another program keeps changing them
     mesh_link: str = ""  # network interface that leads to the other nodes; empty: there are none
     mesh_echo_s: float = 1.0  # timeout of a ping; enough for a node on another continent
+    # Where clouds answer with a machine's credentials or user data. Not all of 169.254.0.0/16: some clouds have their
+    # package mirrors, storage and time servers there.
+    metadata_addresses: tuple[str, ...] = (
+        "169.254.169.254",  # AWS, Azure, Google, Oracle, Hetzner, DigitalOcean, OpenStack and most others
+        "169.254.170.2",  # AWS: roles of ECS tasks
+        "169.254.170.23",  # AWS: roles of EKS pods
+        "169.254.42.42",  # Scaleway
+        "169.254.0.23",  # Tencent
+        "100.100.100.200",  # Alibaba
+        "168.63.129.16",  # Azure's WireServer, which is also its resolver
+        "192.0.0.192",  # Oracle's earlier cloud
+        "fd00:ec2::254",  # AWS
+        "fd00:ec2::23",  # AWS: roles of EKS pods
+        "fd20:ce::254",  # Google
+        "fd00:c1::a9fe:a9fe",  # Oracle
+        "fd00:42::42",  # Scaleway
+        "fd00:a9fe:a9fe::1",  # Akamai (Linode)
+        "fd00:100::100:200",  # Alibaba
+        "fe80::a9fe:a9fe",  # OpenStack
+    )
 
 
 class HealthLimits(msgspec.Struct, frozen=True):
@@ -428,6 +448,7 @@ class NodePolicy(msgspec.Struct, frozen=True):
     privileged: bool = False
     host_ports: tuple[int, ...] = ()  # TCP ports of the machine's programs that containers may reach
     host_network: bool = False
+    metadata: bool = False  # containers, except those of previews, reach `NetworkConfig.metadata_addresses`
 
 
 class Config(msgspec.Struct, frozen=True):

@@ -238,6 +238,14 @@ SETTINGS = (
         is_live=True,
     ),
     Setting(
+        "--allow-metadata",
+        "policy.metadata",
+        "Let containers reach the cloud's metadata service, and so use this machine's instance role. Previews and "
+        "builds never do.",
+        kind="flag",
+        is_live=True,
+    ),
+    Setting(
         "--pass-env",
         "pass_env",
         "A variable of this process that deployment files can use as `$E:NAME`.",

@@ -191,6 +191,7 @@ def build_node(
             record.memory_bytes,
             lambda: agent.containers > 0,
             guard,
+            network.refuse_metadata,
         ),
         data=NodeData(
             paths,

@@ -31,6 +31,7 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_lost: bool = False  # of a remote container: its node was given up
     has_standby: bool = False  # of a remote container: after a takeover it may still answer, but commits nothing
     is_enclosed: bool = False  # of a local container: it reaches only its networks
+    reaches_metadata: bool = False  # of a local container: it may use the cloud's metadata service
     closed_to: tuple[str, ...] = ()  # networks of services that may not connect, although they share another one
 
 

@@ -163,6 +163,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     is_disk_recovering: bool = False  # the disk has failed, but the last test write has succeeded
     turned_away: tuple[TurnedAway, ...] = ()
     hung: tuple[HungReplica, ...] = ()
+    metadata_refused: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE that tried a metadata address in the last hour
 
     @property
     def shown(self) -> str:

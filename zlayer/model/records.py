@@ -61,6 +61,9 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     rolled_back_reason: Reason | None = None  # None also in records of releases up to 0.5.0
     # If only variables or secrets have changed: the revision whose deploy, and whose pause, this one continues
     continues: int = 0
+    # A wide network in `allow` admits no containers of other deployments (edge/wide_ranges.py). The first deploy of a
+    # file with such a network sets it for good; until then, a revision of 0.7.0 admits them.
+    allow_omits_containers: bool = False
 
     def expires_at(self, production: "DeploymentRecord | None") -> float:
         """Return when this preview is removed. `production`: the record of its app, if that exists."""

@@ -392,8 +392,9 @@ HTTP_RULE_FIELDS = (
     Field(
         "allow",
         _NETWORKS,
-        "Addresses and networks of clients that may use the endpoint. All others get status 403. Only for public "
-        "endpoints.",
+        "Addresses and networks of clients that may use the endpoint. All others get status 403. A network that is "
+        "wider than `address_range`, such as 10.0.0.0/8, admits neither the containers of other deployments nor the "
+        "other nodes: name their range or addresses for that. Only for public endpoints.",
         default_text="all",
     ),
     Field(

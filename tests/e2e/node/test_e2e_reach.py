@@ -243,6 +243,21 @@ def test_containers_cannot_reach_other_programs_on_the_node(network: Network) ->
     assert set(ask(network, "other deployment", targets)) == {"silent"}
 
 
+def test_a_wide_allow_admits_only_the_deployments_own_containers(network: Network) -> None:
+    def deploy(*allow: str) -> None:
+        web = {"name": "web", "protocol": "http", "port": 8080, "expose": "public", "listen": 8090, "allow": allow}
+        node.deploy(deployment("admin", web=program("admin", [web])))
+
+    node, targets = network.node, [(address, 8090, "tcp", version) for version, address in NODE.items()]
+    deploy("10.0.0.0/8", "fc00::/7")
+    own = Network(node, {"own": (str(node.replicas("admin/web")[0]["pid"]), "-n", "-m")})
+    assert ask(own, "own", targets) == ["admin", "admin"]
+    assert ["forbidden" in answer.lower() for answer in ask(network, "other deployment", targets)] == [True, True]
+    deploy("10.0.0.0/8", "fc00::/7", "10.200.0.0/16")
+    node.wait(lambda: ask(network, "other deployment", targets[:1]) == ["admin"], "the named range to be admitted")
+    node.zlayer("down", "admin", "--yes")
+
+
 def test_containers_reach_allowed_programs_of_their_machine(network: Network) -> None:
     """One program listens on loopback only, as PostgreSQL does by default, another one on all addresses."""
     node, local, everywhere, other = network.node, 5433, 5434, 5435

@@ -62,6 +62,9 @@ class FakeNetwork:
     async def apply_policy(self, policy: Callable[[], Policy]) -> None:
         del policy
 
+    def list_refused_links(self) -> frozenset[str]:
+        return frozenset()
+
     async def reconcile(self) -> list[object]:
         return []
 

@@ -279,6 +279,19 @@ def test_allowing_a_trusted_proxy_is_worth_a_warning() -> None:
     assert trusted_proxy_warnings(spec, ("192.0.2.0/24",)) == ()
 
 
+@pytest.mark.parametrize(("allow", "is_wide"), [("10.0.0.0/8", True), ("fc00::/7", True), ("10.8.0.0/24", False)])
+def test_a_wide_allow_omits_containers_from_the_next_deploy_of_a_file(allow: str, is_wide: bool) -> None:
+    spec = deployment(service("web", None, public(allow=(allow,))))
+    changed = deployment(*spec.services.values(), service("more"))
+    earlier = ExistingRecords(record=record(spec))
+    assert not planned(changed, earlier).record.allow_omits_containers  # as by a restart
+    deployed = plan_admission(spec, earlier, NOW, CONFIG, is_file=True).record
+    assert (deployed is not None) == is_wide
+    if deployed is not None:
+        assert planned(changed, ExistingRecords(record=deployed)).record.allow_omits_containers
+        assert plan_admission(spec, ExistingRecords(record=deployed), NOW, CONFIG, is_file=True).record is None
+
+
 def test_a_missing_auth_service_is_worth_a_warning() -> None:
     asked = public(auth=ForwardAuth(service="login.SSO"))
     shop = deployment(service("web", None, asked))

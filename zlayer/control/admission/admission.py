@@ -17,7 +17,6 @@ from zlayer.control.admission import kept_services, operator_actions, revisions,
 from zlayer.control.admission.admission_core import (
     auth_service_warnings,
     client_address_warnings,
-    container_range_warnings,
     extra_host_warnings,
     host_network_warnings,
     trusted_proxy_warnings,
@@ -246,7 +245,6 @@ class Admission:
         others = {spec.key: spec for spec in specs}
         return (
             *trusted_proxy_warnings(asked, settings.trusted_proxies),
-            *container_range_warnings(asked, settings.address_range),
             *auth_service_warnings(asked, others),
             *(() if is_limited else shared_host_warnings(asked, others, stored.config)),
             *missing_data_warnings(stored.cache, stored.tables, asked),

@@ -22,6 +22,7 @@ from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNo
 from zlayer.model.edge.dns_zones import find_zone
 from zlayer.model.edge.http_rules import ForwardAuth, OidcAuth
 from zlayer.model.edge.site_guards import MAX_GUARDS_CHARS, describe_guards
+from zlayer.model.edge.wide_ranges import is_wide
 from zlayer.model.jobs import has_runs
 from zlayer.model.network import UNTRUSTED_ADDRESS
 from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
@@ -72,11 +73,12 @@ def plan_admission(
     rolled_back_from: int | None = None,
     restores: int | None = None,
     because: str = "",
+    is_file: bool = False,
 ) -> AdmissionPlan:
     """Return the records that deploying `spec` writes.
 
     `restores`: the revision whose spec this is, when a roll-back or an operator brings it back. `rolled_back_from`: the
-    revision that failed, and `because` why.
+    revision that failed, and `because` why. `is_file`: a user deploys a file, and changes not only a part of the spec.
 
     Raises ConflictError (another deployment claims an endpoint, the name differs from an existing one in case only, the
     deployment is being deleted, or a volume would lose its data) and AddressesExhaustedError (no virtual address is
@@ -98,7 +100,9 @@ def plan_admission(
     # When a user deploys the spec that a roll-back restored, the spec becomes the desired one: the deployment no longer
     # counts as rolled back.
     was_rolled_back = record is not None and (rolled_back_from is not None or record.rolled_back_from is not None)
-    is_changed = record is None or record.spec != spec or was_rolled_back
+    did_omit = record is not None and record.allow_omits_containers
+    omits = did_omit or ((is_file or record is None) and _has_wide_allow(spec, config.network))
+    is_changed = record is None or record.spec != spec or was_rolled_back or omits != did_omit
     new_record = None
     if is_changed:
         new_record = DeploymentRecord(
@@ -112,6 +116,7 @@ def plan_admission(
             users_since=_plan_users_since(spec, record, now),
             unset_passwords=plan_unset_passwords(spec, record),
             unset_logins=plan_unset_logins(spec, record, existing.written),
+            allow_omits_containers=omits,
         )
     is_restore = rolled_back_from is not None or restores is not None
     replaced = record.spec.services if record is not None and is_restore else {}
@@ -422,18 +427,10 @@ def trusted_proxy_warnings(spec: Deployment, trusted: Sequence[str]) -> tuple[st
     return tuple(warnings)
 
 
-def container_range_warnings(spec: Deployment, address_range: str) -> tuple[str, ...]:
-    """Return a warning for each endpoint whose `allow` admits all containers by a wider range, such as a VPN's."""
-    containers = ip_network(address_range) if address_range else None
-    return tuple(
-        f"{spec.name}/{service.name}/{endpoint.name}: {network} in `allow` also admits the containers of all "
-        f"deployments and previews, which have addresses in {containers}: add `deny: [{containers}]`"
-        for service in spec.services.values()
-        for endpoint in service.endpoints
-        if containers is not None and not any(_overlap(ip_network(text), containers) for text in endpoint.deny)
-        for network in map(ip_network, endpoint.allow)
-        if _overlap(network, containers) and 0 < network.prefixlen < containers.prefixlen
-    )
+def _has_wide_allow(spec: Deployment, network: NetworkConfig) -> bool:
+    ranges = ip_network(network.overlay_prefix4), ip_network(network.overlay_prefix6)
+    endpoints = (endpoint for service in spec.services.values() for endpoint in service.endpoints)
+    return any(is_wide(text, ranges) for endpoint in endpoints for text in endpoint.allow)
 
 
 def auth_service_warnings(spec: Deployment, others: Mapping[str, Deployment]) -> tuple[str, ...]:

@@ -79,6 +79,9 @@ def _other_reasons(proposal: Proposal) -> tuple[str, ...]:
     before = proposal.existing.record
     if before is not None and (names := changed_secrets(before.spec, proposal.spec)):
         return tuple(f"secret {name} has a new value" for name in names)
+    planned = proposal.planned.record
+    if before is not None and planned is not None and planned.allow_omits_containers != before.allow_omits_containers:
+        return ("a wide network in `allow` admits no containers of other deployments; name their range to admit them",)
     if proposal.retried:
         return ("its last rollout failed and is tried again, with a new deadline",)
     if proposal.planned.record is not None and before is not None and before.spec == proposal.spec:

@@ -153,7 +153,8 @@ def propose_revision(
     sent = write_staged(stored, staged) if generate != "plan" else ()
     known |= {secret.after.name: secret.after for secret in staged}
     spec = with_versions(with_variables(spec, known, read_context(stored, spec, known, submission)), known)
-    planned = plan_admission(spec, existing, stored.now, stored.config)
+    is_file = submission is not None and submission.overridden is not None
+    planned = plan_admission(spec, existing, stored.now, stored.config, is_file=is_file)
     if edits and before is not None:  # an operator's `scale` and `stop` stay
         old = {name: (service.rtype, service.scale) for name, service in before.spec.services.items()}
         same = {name for name, service in spec.services.items() if old.get(name) == (service.rtype, service.scale)}

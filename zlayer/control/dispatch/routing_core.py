@@ -91,6 +91,7 @@ class _RouteSource(msgspec.Struct, frozen=True, kw_only=True):
     former_ports: tuple[tuple[str, int], ...]
     auth_endpoints: Mapping[str, str]  # SERVICE.DEPLOYMENT → the endpoint that is asked about requests
     users_since: Mapping[str, float]  # by endpoint; see DeploymentRecord
+    allow_omits_containers: bool  # see DeploymentRecord
     waiting: tuple[Listener, ...]  # see `seen_ports_core`
 
 
@@ -165,6 +166,7 @@ def _route_sources(
 ) -> Iterable[tuple[ServiceKey, _RouteSource]]:
     state, versions = index.state, RunningVersions(index)
     users_since = state.deployments[deployment].users_since if deployment in state.deployments else {}
+    omits = deployment in state.deployments and state.deployments[deployment].allow_omits_containers
     for key, service in index.routed_services.items():
         views, scale = index.replicas.get(key, []), state.scales.get(key)
         replicas = memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index))
@@ -198,6 +200,7 @@ def _route_sources(
                 former_ports=index.former_ports(deployment, service),
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
                 users_since=users_since.get(key[1], {}),
+                allow_omits_containers=omits,
                 waiting=tuple(waiting),
             ),
         )
@@ -454,6 +457,7 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         strip_prefix=endpoint.strip_prefix,
         hidden=endpoint.hidden,
         rules=_http_rules(endpoint, source),
+        allow_omits_containers=source.allow_omits_containers and bool(endpoint.allow),
         lb=endpoint.lb,
         hash_on=endpoint.hash_on,
         sticky=endpoint.sticky,

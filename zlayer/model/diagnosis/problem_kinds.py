@@ -12,6 +12,7 @@ HUNG_REPLICA = "hung-replica"
 SLOW_PATH = "slow-path"
 RATE_LIMIT = "rate-limit"
 REMOVED_HOST = "removed-host"
+METADATA = "metadata"
 BROKEN = "failed"  # the occurrence of a disk that does not work
 
 
@@ -100,6 +101,7 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
     ),
     FAILING_PATH: ProblemRow(may_be_effect=True, is_interruption=True, fact="path", is_seen_by_visitors=True),
     SLOW_PATH: ProblemRow(may_be_effect=True, is_interruption=True, fact="path", is_seen_by_visitors=True),
+    METADATA: ProblemRow("", is_repeated=False),  # its end may only mean that the app has given up
     "restarts": ProblemRow("{} is no longer restarted", has_good=True, may_be_effect=True, is_interruption=True),
     "volume": ProblemRow(
         "the volumes of {} have space again", absent="service_absent_s", storage_rank=2, explains_others=True

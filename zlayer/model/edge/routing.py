@@ -120,6 +120,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     release_limit: int = 0  # held requests that a backend gets at a time; 0: the data plane's default
     is_growing: bool = False  # further backends are expected, so the first ones do not get all held requests
     http3: bool = False  # see Endpoint and `Listener.offers_http3`
+    allow_omits_containers: bool = False  # see DeploymentRecord; the agent applies it to `rules.allow`
 
     @property
     def has_rules(self) -> bool:

@@ -164,6 +164,7 @@ class Agent:
         )
         self._routing.is_rehearsal = config.is_rehearsal
         self._routing.can_serve = self._can_serve
+        self._stats.read_metadata_refused = lambda: self._routing.metadata_attempts.services
         self._stats.has_direct = self._routing.connections.has_open
         self._repair = NetworkRepair(network, self._replicas, events, clock, config.network)
         self._services = NodeServices(

@@ -133,6 +133,7 @@ class StatsReporter:
         self.read_failing_paths: Callable[[], tuple[FailingPath, ...]] = tuple
         self.read_turned_away: Callable[[], tuple[TurnedAway, ...]] = tuple
         self.read_hung: Callable[[], tuple[HungReplica, ...]] = tuple
+        self.read_metadata_refused: Callable[[], tuple[str, ...]] = tuple
         self.latest_usage = self._usage.latest
 
     def note(self, status: AllocationStatus) -> None:
@@ -221,6 +222,7 @@ class StatsReporter:
             failing_paths=self.read_failing_paths(),
             turned_away=self.read_turned_away(),
             hung=self.read_hung(),
+            metadata_refused=self.read_metadata_refused(),
             traffic=self._traffic,
         )
 

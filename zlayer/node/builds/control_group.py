@@ -134,6 +134,12 @@ class BuildGroup:
         """The file that lists the group's processes."""
         return self._folder("cpu") / "cgroup.procs"
 
+    @property
+    def unified(self) -> Path | None:
+        """The group in the hierarchy of v2, by which the firewall knows a build; None: the machine has only v1."""
+        mount = self._hierarchies.unified
+        return None if mount is None else mount / self._name
+
     def has_exceeded_memory(self) -> bool:
         """Return whether the kernel killed a process because the group had used all its memory."""
         file = self._folder("memory") / ("memory.oom_control" if self._cgroups.is_v1 else "memory.events")
@@ -147,7 +153,8 @@ class BuildGroup:
         if not self._cgroups.is_v1:
             return (self._cgroups.members,)
         mounts = self._hierarchies.controllers
-        return tuple(dict.fromkeys(mounts[name] / self._name for name in CONTROLLERS if name in mounts))
+        folders = tuple(dict.fromkeys(mounts[name] / self._name for name in CONTROLLERS if name in mounts))
+        return folders if self.unified is None else (*folders, self.unified)
 
     def _folder(self, controller: str) -> Path:
         if not self._cgroups.is_v1:

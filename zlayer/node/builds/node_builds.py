@@ -62,6 +62,10 @@ NR_OPEN = Path("/proc/sys/fs/nr_open")  # no process may have a higher limit on 
 _ALL_USER_IDS = ["0", "0", "4294967295"]  # the map of the machine's own user namespace, see user_namespaces(7)
 _CAP_SYS_RESOURCE = 24  # its bit in capabilities(7)
 _DETAILS_FILE = "details.json"  # the output of `buildah inspect`
+_REACHES_METADATA = (
+    b"warning: this node cannot keep builds from a cloud's metadata service: that needs cgroup v2, Linux 5.13 with "
+    b"nft_socket, and nft 0.9.9\n"
+)
 _DEMAND = Demand("the build", error=BuildFailedError)
 
 
@@ -76,9 +80,11 @@ class NodeBuilds:
         memory_bytes: int,
         has_services: Callable[[], bool],
         guard: DiskGuard | None = None,
+        refuse_metadata: Callable[[Path], contextlib.AbstractAsyncContextManager[bool]] | None = None,
     ) -> None:
         """`folder`: for the files of builds; the other arguments describe the node. While `has_services` returns True,
-        the writes of a build are limited."""
+        the writes of a build are limited. `refuse_metadata`: see `NodeNetwork`."""
+        self._refuse_metadata = refuse_metadata
         self._has_services = has_services
         self._folder = folder
         self._guard = guard or DiskGuard(folder)
@@ -169,7 +175,12 @@ class NodeBuilds:
         watch = asyncio.create_task(self._kill_at_reserve(place), name="disk of a build")
         run = partial(self._run, place)
         buildah = ("buildah", "--root", str(self._storage), "--runroot", str(folder / "run"))
+        rules = contextlib.AsyncExitStack()
         try:
+            if self._refuse_metadata is not None:
+                unified = group.unified
+                if unified is None or not await rules.enter_async_context(self._refuse_metadata(unified)):
+                    yield _REACHES_METADATA
             if self._storage.exists():
                 measured = await _read_all(run("du", "-sk", str(self._storage)))
                 if int(measured.split()[0]) << 10 > cache_bytes(read_disk_space(self._folder).total_bytes):
@@ -188,6 +199,7 @@ class NodeBuilds:
         finally:
             await cancel_and_wait(watch)
             await group.remove()
+            await rules.aclose()
             if place.refusals:  # the layers of the build would keep the disk at its reserve
                 with contextlib.suppress(OSError):
                     await in_thread(remove_tree, self._storage)

@@ -37,6 +37,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     overlay4: IPv4Network
     overlay6: IPv6Network
     mesh_link: str = ""  # empty: the node is not in a cluster
+    metadata: tuple[str, ...] = ()  # addresses of the metadata services of clouds, of both families
 
     @classmethod
     def of(cls, config: NetworkConfig, instance: str) -> "Layout":
@@ -54,6 +55,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
             overlay4=_prefix4("overlay_prefix4", config.overlay_prefix4),
             overlay6=_prefix6("overlay_prefix6", config.overlay_prefix6),
             mesh_link=config.mesh_link,
+            metadata=config.metadata_addresses,
         )
         layout._check()
         return layout

@@ -6,6 +6,7 @@ container's network. All kernel calls run in one thread.
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
 from zlayer.base.clock import Clock
@@ -23,6 +24,8 @@ from zlayer.node.network.addressing.reservations import Addresses
 from zlayer.node.network.attachments import Attachments
 from zlayer.node.network.connections import Connections
 from zlayer.node.network.dns.nameservers import Nameservers
+from zlayer.node.network.firewall import build_rules, nft
+from zlayer.node.network.firewall.chains_core import REFUSED_LINKS
 from zlayer.node.network.firewall.isolation import Isolation
 from zlayer.node.network.firewall.other_firewalls import OtherFirewalls
 from zlayer.node.network.layout import Layout
@@ -45,6 +48,7 @@ class NodeNetwork:
         self._ranges = ranges_in_config(config)
         self._route_problem = ""
         self._timeout_s = config.answer_timeout_s
+        self._nft_timeout_s = config.nft_timeout_s
         self._sysctl_path = paths.network / "sysctls.json"
         self._mesh_files = (paths.mesh_state, paths.mesh_log)
         self._folders = (paths.netns, paths.network)
@@ -60,6 +64,11 @@ class NodeNetwork:
         self._nameservers = Nameservers(thread, clock)
         self._firewalls = OtherFirewalls(layout, config.nft_timeout_s)
         self.connections = Connections(layout, thread, self._addresses, config.answer_timeout_s)
+
+    @property
+    def ranges(self) -> tuple[IPv4Network, IPv6Network]:
+        """Return the ranges of the containers and services of all nodes."""
+        return self._layout.overlay4, self._layout.overlay6
 
     @property
     def private_ports(self) -> tuple[PrivatePort, ...]:
@@ -155,6 +164,14 @@ class NodeNetwork:
     async def count_offline_packets(self) -> int:
         """Return how many packets of offline containers were refused since the rules were loaded."""
         return await self._isolation.count_offline_packets()
+
+    def list_refused_links(self) -> frozenset[str]:
+        """Return the host's links of the containers that were refused a metadata address in the last hour."""
+        return nft.list_links(self._layout.table, REFUSED_LINKS)
+
+    def refuse_metadata(self, group: Path) -> contextlib.AbstractAsyncContextManager[bool]:
+        """Keep the control group of a build from the metadata addresses; see `build_rules`."""
+        return build_rules.refuse_metadata(self._layout, group, self._nft_timeout_s)
 
     async def reconcile(self) -> list[Operation]:
         """Repair everything of this instance in the kernel; return what was done, nothing if all was correct.

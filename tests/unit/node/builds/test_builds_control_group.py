@@ -44,8 +44,9 @@ def test_groups_of_v1_have_all_limits_also_beside_v2(tmp_path: Path) -> None:
     files: dict[str, Path] = {}
     for controller, mount in mounts.items():
         files |= make_files(mount / "zl-build", tuple(name for name in V1 if name.startswith(controller)))
-    members = BuildGroup("zl", Hierarchies(mounts, tmp_path / "unified")).create(LIMITS)
-    assert members == tuple(mount / "zl-build" / "cgroup.procs" for mount in mounts.values())
+    (unified := tmp_path / "unified").mkdir()
+    members = BuildGroup("zl", Hierarchies(mounts, unified)).create(LIMITS)
+    assert members == tuple(mount / "zl-build" / "cgroup.procs" for mount in (*mounts.values(), unified))
     assert [files[name].read_text() for name in V1] == ["200000", "10", "1", str(1 << 30), "4096", "1"]
 
 

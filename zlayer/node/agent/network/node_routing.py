@@ -18,6 +18,7 @@ from zlayer.model.edge.direct_path import direct_ports
 from zlayer.model.edge.names import NamedService, Names
 from zlayer.model.edge.routing import Backend, Listener, Routing, RoutingApplied
 from zlayer.model.edge.traffic import RecentLatency
+from zlayer.model.edge.wide_ranges import Network
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.network import (
     DirectPath,
@@ -34,12 +35,14 @@ from zlayer.model.previews import PREVIEW
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
 from zlayer.model.workload import closed_networks
 from zlayer.node.agent.data_plane import Proxy
+from zlayer.node.agent.network.allow_core import list_node_addresses, omit_containers
 from zlayer.node.agent.network.direct_connections import DirectConnections
 from zlayer.node.agent.network.dns import CHECK_EVERY_S, Attached, NodeDns
 from zlayer.node.agent.network.endpoint_logins import EndpointLogins
 from zlayer.node.agent.network.external_addresses import ExternalAddresses
 from zlayer.node.agent.network.loopback_core import use_loopback
 from zlayer.node.agent.network.machine_programs import machine_listeners, machine_ports
+from zlayer.node.agent.network.metadata_attempts import MetadataAttempts
 from zlayer.node.agent.network.paths_core import behind_vpn, direct_paths, published_ports
 from zlayer.node.agent.network.private_ports import PrivatePorts
 from zlayer.node.agent.network.reach_core import public_ports, unreachable_addresses
@@ -70,7 +73,7 @@ class NodeRouting:
         allowed: NodePolicy = NodePolicy(),
     ) -> None:
         """`on_applied` is called with the revision of each applied routing. `advertised`: addresses and names at which
-        other machines reach this node. `allowed`: which ports of the machine containers may use."""
+        other machines reach this node. `allowed`: what containers may use of the machine."""
         self._node = node
         self._replicas = replicas
         self._network = network
@@ -104,6 +107,11 @@ class NodeRouting:
         self._published: dict[PublishedPort, AllocationId] | None = None
         self._behind_vpn: frozenset[AllocationId] = frozenset()
         self._conditions: tuple[frozenset[AllocationId], bool, bool] | None = None  # `_read_conditions`, as applied
+        self._node_addresses: tuple[Network, ...] = ()  # of the other nodes
+        self._narrowed: set[str] = set()  # keys of the deployments that have routes with `allow_omits_containers`
+        self._own_addresses: dict[str, list[str]] = {}  # `_read_own_addresses`, as applied
+        self._allows_metadata = allowed.metadata  # as in the last policy
+        self.metadata_attempts = MetadataAttempts(network.list_refused_links)
         self._is_drained = False
         self._far_nodes: dict[str, float] = {}
         self.can_serve: Callable[[], bool] = lambda: True  # False: visitors should use other nodes
@@ -130,6 +138,12 @@ class NodeRouting:
             unreached=unreachable_addresses(orders.services, networks),
         )
         self._certificates = orders.certificates
+        routes = (route for listener in orders.routing.listeners for route in listener.routes)
+        self._narrowed = {route.deployment.lower() for route in routes if route.allow_omits_containers}
+        node_addresses = list_node_addresses(orders.peers) if self._narrowed else ()
+        if node_addresses != self._node_addresses:
+            self._node_addresses = node_addresses
+            self._resend()
         contained = {item.allocation.id for item in orders.assignments if not item.service.network.host}
         published = published_ports(self._routing.listeners, contained)
         self._behind_vpn = behind_vpn(orders.assignments)
@@ -225,6 +239,9 @@ class NodeRouting:
         while True:
             if await self._external.refresh():
                 self.update_policy_soon()
+            if self._allowed.metadata != self._allows_metadata:  # the settings were reloaded
+                self.update_policy_soon()
+            self.metadata_attempts.refresh(self._attached(), is_allowed=self._allowed.metadata)
             self._refresh_bound_ports()
             if self.applied is not None and await self._ports.release_former(self._has_former_worker):
                 self._is_resend_due = True
@@ -253,7 +270,13 @@ class NodeRouting:
         machine = machine_listeners(self._dns.address, self._machine_ports())
         is_applied = self.applied is not None and routing.revision == self.applied.revision
         conditions = transparent, may_forward, is_ready = self._read_conditions()
-        is_same = (names, machine, conditions) == (self._names, self._machine, self._conditions)
+        own = self._read_own_addresses()
+        is_same = (names, machine, conditions, own) == (
+            self._names,
+            self._machine,
+            self._conditions,
+            self._own_addresses,
+        )
         if is_applied and is_same and not self._lacks_logins() and not self._is_resend_due:
             return
         if self._logins is not None:
@@ -271,6 +294,8 @@ class NodeRouting:
                 is_ready=is_ready,
                 far_nodes=self._far_nodes,
             )
+            if self._narrowed:
+                complete = omit_containers(complete, self._network.ranges, self._node_addresses, own)
             certificates = self._unseal(self._certificates)
             if self._gate is not None:
                 complete = self._gate.complete(complete, certificates, self._dns.address)
@@ -285,6 +310,7 @@ class NodeRouting:
             raise
         self.applied, self._names, self._machine, self.problem = applied, names, machine, ""
         self._conditions = conditions
+        self._own_addresses = own
         self._open_ports(public_ports(routing.listeners, self.applied.failed, self.applied.left_out))
         self._dns.note_applied()
         for address, port, reason in self.applied.failed:
@@ -299,6 +325,14 @@ class NodeRouting:
         replicas = (self._published or {}).values() if self._network.keeps_client_addresses else ()
         is_ready = not self._is_drained and self.can_serve()
         return frozenset(replicas) - self._behind_vpn, not self._network.firewall_problem, is_ready
+
+    def _read_own_addresses(self) -> dict[str, list[str]]:
+        """Return the addresses of the containers that `omit_containers` must keep, by deployment."""
+        addresses: dict[str, list[str]] = {}
+        for assignment, attachment in self._attached() if self._narrowed else ():
+            if (deployment := assignment.allocation.deployment.lower()) in self._narrowed:
+                addresses.setdefault(deployment, []).extend((attachment.address4, attachment.address6))
+        return addresses
 
     def _resend(self) -> None:
         self._is_resend_due = True
@@ -366,6 +400,8 @@ class NodeRouting:
         ]
 
     def _policy(self) -> Policy:
+        self._allows_metadata = self._allowed.metadata
+        self.metadata_attempts.note(self._attached())
         own = [
             PolicyContainer(
                 id=attachment.id,
@@ -376,6 +412,7 @@ class NodeRouting:
                 is_enclosed=self.is_rehearsal or not assignment.service.network.internet,
                 closed_to=closed_networks(assignment.allocation.deployment, assignment.service),
                 is_preview=assignment.environment == PREVIEW,
+                reaches_metadata=self._allowed.metadata and assignment.environment != PREVIEW,
                 direct_ports=() if assignment.allocation.run else direct_ports(assignment.service),
             )
             for assignment, attachment in self._attached()

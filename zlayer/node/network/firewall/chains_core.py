@@ -25,6 +25,9 @@ between containers.
 The data plane marks connections for public clients by their DSCP. If one comes from the client's address, the replica's
 answers get a mark by which they return to the data plane (linux/return_route.py). Otherwise the replica sees an address
 that nobody trusts.
+
+Only the containers in `metadata_allowed` reach the metadata services of clouds. The links of the others' attempts stay
+in `metadata_refused` for an hour. Port 53 is open to all, since the resolvers of Google and Azure have such an address.
 """
 
 from collections.abc import Sequence
@@ -34,6 +37,17 @@ from zlayer.model.network import DOCKER_DNS, FIRST_MACHINE_PORT, PUBLIC_DSCP, UN
 from zlayer.node.network.layout import RETURN_MARK, Layout
 
 Modules = frozenset[str]  # kernel modules
+REFUSED_LINKS = "metadata_refused"  # the set that the rules fill
+ALLOW_DNS = f"meta l4proto {{ {IPPROTO_TCP}, {IPPROTO_UDP} }} th dport 53 return"
+
+
+def match_metadata(layout: Layout) -> tuple[str, ...]:
+    """Return a condition for the metadata addresses of each family. Another table may have redirected the packet."""
+    families = (
+        ("ip", [address for address in layout.metadata if ":" not in address]),
+        ("ip6", [address for address in layout.metadata if ":" in address]),
+    )
+    return tuple(f"ct original {ip} daddr {{ {', '.join(addresses)} }}" for ip, addresses in families if addresses)
 
 
 def direct_rule(paths: Sequence[tuple[str, ...]]) -> str:
@@ -219,6 +233,7 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 f"oifname {ours} jump container_to_container",
                 *mesh.get("container_to_any", ()),
                 *enclosed,
+                *(f"{condition} jump to_metadata" for condition in match_metadata(layout)),
                 f'ip daddr {layout.overlay4} counter name "to_overlay_refused" drop',
                 f'ip6 daddr {layout.overlay6} counter name "to_overlay_refused" drop',
                 'oifname "docker*" jump to_docker',
@@ -227,6 +242,10 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 "tcp flags syn tcp option maxseg size set rt mtu",  # for routes with an MTU below the link's
                 "accept",
             ),
+        ),
+        "to_metadata": (
+            "",
+            (ALLOW_DNS, "iifname @metadata_allowed return", f"update @{REFUSED_LINKS} {{ iifname }}", "goto refuse"),
         ),
         # Docker's own protection is the policy of its forward chain, which `other_firewalls.py` opens.
         "to_docker": ("", ("ct status dnat return", 'counter name "to_container_refused" drop')),

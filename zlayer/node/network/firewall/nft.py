@@ -6,6 +6,7 @@ more.
 """
 
 import asyncio
+import contextlib
 import ctypes
 import functools
 import os
@@ -13,7 +14,7 @@ import struct
 
 from zlayer.base import process
 from zlayer.errors import NetworkError, ProcessFailedError
-from zlayer.node.network.linux.netlink_socket import NetlinkSocket, attributes_of, request
+from zlayer.node.network.linux.netlink_socket import NetlinkSocket, attribute, attributes_of, list_attributes, request
 
 LIBRARY = "libnftables.so.1"
 MAX_DESCRIPTOR = 896  # below FD_SETSIZE (1,024), because other threads open files meanwhile
@@ -23,6 +24,11 @@ _GET_GENERATION = (10 << 8) | 16  # NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN
 _NFGENMSG = bytes(4)  # struct nfgenmsg
 _GENERATION_ID = 1  # NFTA_GEN_ID, in network order
 _GENERATION_TIMEOUT_S = 1.0
+_GET_ELEMENTS = (10 << 8) | 13  # NFT_MSG_GETSETELEM
+_DUMP = 0x300  # NLM_F_DUMP
+_NFGENMSG_INET = bytes((1, 0, 0, 0))  # NFPROTO_INET
+_LIST_TABLE, _LIST_SET, _LIST_ELEMENTS = 1, 2, 3  # NFTA_SET_ELEM_LIST_…
+_ELEMENT_KEY = _DATA_VALUE = 1  # NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE
 
 
 async def load(text: str, *, timeout_s: float) -> None:
@@ -56,6 +62,19 @@ def read_generation() -> int | None:
         channel.close()
     values = [attributes_of(answer, len(_NFGENMSG)).get(_GENERATION_ID, b"") for answer in answers]
     return struct.unpack("!I", values[0])[0] if values and len(values[0]) == 4 else None
+
+
+def list_links(table: str, name: str) -> frozenset[str]:
+    """Return the elements of a set of links, without a process; none if the set cannot be read."""
+    names = attribute(_LIST_TABLE, f"{table}\0".encode()) + attribute(_LIST_SET, f"{name}\0".encode())
+    try:
+        with contextlib.closing(NetlinkSocket(_NETLINK_NETFILTER, _GENERATION_TIMEOUT_S)) as channel:
+            answers = channel.dump(request(_GET_ELEMENTS, _DUMP, _NFGENMSG_INET + names, "list the set", name))
+    except NetworkError:
+        return frozenset()
+    lists = (attributes_of(answer, len(_NFGENMSG)).get(_LIST_ELEMENTS, b"") for answer in answers)
+    keys = (attributes_of(element, 0)[_ELEMENT_KEY] for body in lists for _, element in list_attributes(body, 0))
+    return frozenset(attributes_of(key, 0)[_DATA_VALUE].partition(b"\0")[0].decode() for key in keys)
 
 
 def _next_descriptor() -> int:

@@ -16,7 +16,15 @@ import msgspec
 
 from zlayer.errors import InvalidError, NetworkError
 from zlayer.model.network import Attachment, Policy, PolicyContainer, PolicyService, PrivatePort
-from zlayer.node.network.firewall.chains_core import Modules, build_chains, direct_rule, every_port_rules
+from zlayer.node.network.firewall.chains_core import (
+    ALLOW_DNS,
+    REFUSED_LINKS,
+    Modules,
+    build_chains,
+    direct_rule,
+    every_port_rules,
+    match_metadata,
+)
 from zlayer.node.network.layout import Layout
 
 _ALL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
@@ -65,7 +73,11 @@ _SETS = {
     "bridges_of_docker": "set bridges_of_docker { type ifname; }",  # as Docker's rules name them
     "unlisted4": "set unlisted4 { type ipv4_addr; }",  # services whose endpoints are missing in the policy
     "unlisted6": "set unlisted6 { type ipv6_addr; }",
+    "metadata_allowed": "set metadata_allowed { type ifname; }",
 }
+_REFUSED_SET = f"set {REFUSED_LINKS} {{ type ifname; flags dynamic, timeout; timeout 1h; size 4096; }}"
+# Before Linux 6.12, levels count from the machine's root group, which a server that is a container cannot see.
+_BUILD_LEVELS = range(1, 9)
 _COUNTERS = (
     "spoofed",
     "to_node_refused",
@@ -138,6 +150,8 @@ def compute_elements(
         if container.is_enclosed:
             elements_by_set["enclosed4"].add(((container.address4,), None))
             elements_by_set["enclosed6"].add(((container.address6,), None))
+        if container.reaches_metadata and is_held:
+            elements_by_set["metadata_allowed"].add(((layout.host_link(container.id),), None))
         _add_closed(elements_by_set, container, numbers)
         if container.is_preview or container.is_enclosed:
             elements_by_set["preview4"].add(((container.address4,), None))
@@ -223,8 +237,33 @@ def render_table(elements_by_set: Elements, layout: Layout, modules: Modules = M
 
 
 def render_removal(layout: Layout) -> str:
-    """Return nft commands that remove the table. They also succeed when there is none."""
-    return f"table inet {layout.table}\ndelete table inet {layout.table}\n"
+    """Return nft commands that remove the tables. They also succeed when there are none."""
+    return f"table inet {layout.table}\ndelete table inet {layout.table}\n{render_build_removal(layout)}"
+
+
+def render_build_removal(layout: Layout) -> str:
+    """Return nft commands that remove the table of a build, if there is one."""
+    return f"table inet {layout.table}_build\ndelete table inet {layout.table}_build\n"
+
+
+def render_build_table(layout: Layout, group: str) -> str:
+    """Return nft commands for a table that keeps a control group from the metadata addresses. `group`: its path."""
+    lines = (
+        f"table inet {layout.table}_build {{",
+        "chain refuse {",
+        f"meta l4proto {IPPROTO_TCP} reject with tcp reset",
+        "reject",
+        "}",
+        "chain to_metadata {",
+        ALLOW_DNS,
+        *(f'socket cgroupv2 level {level} "{group}" goto refuse' for level in _BUILD_LEVELS),
+        "}",
+        "chain from_node { type filter hook output priority 0; policy accept;",
+        *(f"ct direction original {condition} jump to_metadata" for condition in match_metadata(layout)),
+        "}",
+        "}\n",
+    )
+    return render_build_removal(layout) + "\n".join(lines)
 
 
 def compute_digest(layout: Layout, modules: Modules = MODULES) -> str:
@@ -260,9 +299,9 @@ def read_listing(listing: bytes) -> TableState:
                 rules[chain] = rules.get(chain, 0) + 1
             elif "set" in entry or "map" in entry:
                 body = entry.get("set") or entry["map"]
-                elements_by_set[body["name"]] = frozenset(
-                    _element_of(raw, "map" in entry) for raw in body.get("elem", ())
-                )
+                if body["name"] != REFUSED_LINKS:
+                    elements = (_element_of(raw, "map" in entry) for raw in body.get("elem", ()))
+                    elements_by_set[body["name"]] = frozenset(elements)
     except (msgspec.DecodeError, KeyError, TypeError, ValueError) as exc:
         raise NetworkError(
             "cannot read nft's listing", why=str(exc), fix="check the output of `nft -j list ruleset`"
@@ -273,7 +312,7 @@ def read_listing(listing: bytes) -> TableState:
 def _body(layout: Layout, stamp: str, modules: Modules) -> str:
     lines = [f"table inet {layout.table} {{", f"chain {_DIGEST_CHAIN}{stamp} {{ }}"]
     lines += [f"counter {name} {{ }}" for name in _COUNTERS]
-    lines += list(_SETS.values())
+    lines += [*_SETS.values(), _REFUSED_SET]
     chains = build_chains(layout, modules)
     # A chain must exist before a rule jumps to it.
     lines += [f"chain {name} {{ {header}\n}}" for name, (header, _) in chains.items()]
@@ -377,7 +416,7 @@ def _order(element: Element) -> tuple[str, ...]:
 
 def _text(name: str, element: Element, *, with_value: bool) -> str:
     key, value = element
-    key_text = " . ".join((f'"{key[0]}"', *key[1:]) if name.startswith(("local", "bridges")) else key)
+    key_text = " . ".join((f'"{key[0]}"', *key[1:]) if name.startswith(("local", "bridges", "metadata")) else key)
     if not with_value or value is None:
         return key_text
     return f"{key_text} : {value:#x}"

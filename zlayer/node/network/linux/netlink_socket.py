@@ -109,15 +109,18 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 def attributes_of(body: bytes, fixed_bytes: int) -> dict[int, bytes]:
     """Return the attributes after a message's fixed part by type, without the flags for nesting and byte order."""
-    attributes: dict[int, bytes] = {}
+    return dict(list_attributes(body, fixed_bytes))
+
+
+def list_attributes(body: bytes, fixed_bytes: int) -> Iterator[tuple[int, bytes]]:
+    """Yield type and value of each attribute, as in `attributes_of`. The entries of a list all have the same type."""
     offset = fixed_bytes
     while offset + 4 <= len(body):
         length, kind = struct.unpack_from("=HH", body, offset)
         if length < 4:
             break
-        attributes[kind & 0x3FFF] = body[offset + 4 : offset + length]
+        yield kind & 0x3FFF, body[offset + 4 : offset + length]
         offset += (length + 3) & ~3
-    return attributes
 
 
 def _error(request: Request, why: str) -> NetworkError:
