@@ -13,6 +13,7 @@ from rig.node.dataplane.proxy import (
     HttpBackend,
     Message,
     Plane,
+    allow_streams,
     backend,
     connected,
     get,
@@ -260,6 +261,7 @@ async def test_a_client_that_waits_for_its_backend_does_not_count_as_slow(plane:
             writer.write(ok())
         await reader.read()
 
+    await allow_streams(plane)
     async with raw_backend(serve) as port:
         plane.serve(route(backend(port), timeouts=Timeouts(request_s=60.0, idle_s=60.0)))
         async with connected(plane.port) as (reader, writer), connected(plane.port) as (listens, says):
