@@ -22,7 +22,7 @@ from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNo
 from zlayer.model.edge.dns_zones import find_zone
 from zlayer.model.edge.http_rules import ForwardAuth, OidcAuth
 from zlayer.model.edge.site_guards import MAX_GUARDS_CHARS, describe_guards
-from zlayer.model.edge.wide_ranges import is_wide
+from zlayer.model.edge.wide_ranges import container_ranges, is_wide
 from zlayer.model.jobs import has_runs
 from zlayer.model.network import UNTRUSTED_ADDRESS
 from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
@@ -428,7 +428,7 @@ def trusted_proxy_warnings(spec: Deployment, trusted: Sequence[str]) -> tuple[st
 
 
 def _has_wide_allow(spec: Deployment, network: NetworkConfig) -> bool:
-    ranges = ip_network(network.overlay_prefix4), ip_network(network.overlay_prefix6)
+    ranges = container_ranges(network)
     endpoints = (endpoint for service in spec.services.values() for endpoint in service.endpoints)
     return any(is_wide(text, ranges) for endpoint in endpoints for text in endpoint.allow)
 

@@ -60,6 +60,7 @@ from zlayer.model.edge.http_rules import NO_RULES, BasicAuth, ForwardAuth, HttpR
 from zlayer.model.edge.routing import Backend, BackendProtocol, Listener, ListenerKind, Route, Routing, UpstreamTls
 from zlayer.model.edge.site_guards import CLOSED_SITE, GUARDS_HEADER, MAX_GUARDS_CHARS, describe_guards
 from zlayer.model.edge.static import GUARDED_HEADER
+from zlayer.model.edge.wide_ranges import container_ranges, narrow_allow
 from zlayer.model.ids import AllocationId
 from zlayer.model.records import CanaryRecord, PauseRecord, ScaleRecord, VirtualAddress
 
@@ -510,6 +511,9 @@ def _make_listener(
     )
     if on_demand:
         sorted_routes = with_on_demand(sorted_routes, on_demand)
+    trusted = config.trusted_proxies
+    if trusted and not internal:  # a trusted container could pass `allow` by naming any client
+        trusted = narrow_allow(trusted, container_ranges(config.network))
     may_redirect = port == config.http_port and not internal and kind == "http"
     return Listener(
         address=address,
@@ -520,6 +524,6 @@ def _make_listener(
         tls=any(endpoint.protocol == "https" for endpoint, _ in served),
         # A port expects the PROXY header from all its clients or from none, so all of its endpoints must ask for it.
         proxy_in=not internal and bool(served) and all(endpoint.proxy_protocol in PROXY_IN for endpoint, _ in served),
-        trusted=config.trusted_proxies,
+        trusted=trusted,
         redirects=without_served(redirects, sorted_routes) if may_redirect else {},
     )

@@ -1,3 +1,5 @@
+from ipaddress import ip_address, ip_network
+
 import msgspec
 import pytest
 
@@ -118,7 +120,9 @@ def test_ports_and_proxies_are_those_of_the_cluster_not_of_one_server() -> None:
     )
     orders = orders_of(msgspec.structs.replace(declared(), settings=settings), NODE, CONFIG)
     (public,) = (one for one in orders.routing.listeners if not one.internal)
-    assert (public.port, public.trusted) == (8081, ("10.0.0.0/8",))
+    assert public.port == 8081
+    trusted = [ip_network(text) for text in public.trusted]  # not the containers, which could name any client
+    assert [any(ip_address(one) in net for net in trusted) for one in ("10.0.0.5", "10.200.1.2")] == [True, False]
 
 
 def test_a_route_has_the_settings_of_its_endpoint() -> None:
