@@ -60,6 +60,7 @@ from zlayer.model.edge.http_rules import NO_RULES, BasicAuth, ForwardAuth, HttpR
 from zlayer.model.edge.routing import Backend, BackendProtocol, Listener, ListenerKind, Route, Routing, UpstreamTls
 from zlayer.model.edge.site_guards import CLOSED_SITE, GUARDS_HEADER, MAX_GUARDS_CHARS, describe_guards
 from zlayer.model.edge.static import GUARDED_HEADER
+from zlayer.model.edge.wide_ranges import container_ranges, narrow_allow
 from zlayer.model.ids import AllocationId
 from zlayer.model.records import CanaryRecord, PauseRecord, ScaleRecord, VirtualAddress
 
@@ -91,6 +92,7 @@ class _RouteSource(msgspec.Struct, frozen=True, kw_only=True):
     former_ports: tuple[tuple[str, int], ...]
     auth_endpoints: Mapping[str, str]  # SERVICE.DEPLOYMENT → the endpoint that is asked about requests
     users_since: Mapping[str, float]  # by endpoint; see DeploymentRecord
+    allow_omits_containers: bool  # see DeploymentRecord
     waiting: tuple[Listener, ...]  # see `seen_ports_core`
 
 
@@ -165,6 +167,7 @@ def _route_sources(
 ) -> Iterable[tuple[ServiceKey, _RouteSource]]:
     state, versions = index.state, RunningVersions(index)
     users_since = state.deployments[deployment].users_since if deployment in state.deployments else {}
+    omits = deployment in state.deployments and state.deployments[deployment].allow_omits_containers
     for key, service in index.routed_services.items():
         views, scale = index.replicas.get(key, []), state.scales.get(key)
         replicas = memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index))
@@ -198,6 +201,7 @@ def _route_sources(
                 former_ports=index.former_ports(deployment, service),
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
                 users_since=users_since.get(key[1], {}),
+                allow_omits_containers=omits,
                 waiting=tuple(waiting),
             ),
         )
@@ -454,6 +458,7 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         strip_prefix=endpoint.strip_prefix,
         hidden=endpoint.hidden,
         rules=_http_rules(endpoint, source),
+        allow_omits_containers=source.allow_omits_containers and bool(endpoint.allow),
         lb=endpoint.lb,
         hash_on=endpoint.hash_on,
         sticky=endpoint.sticky,
@@ -506,6 +511,9 @@ def _make_listener(
     )
     if on_demand:
         sorted_routes = with_on_demand(sorted_routes, on_demand)
+    trusted = config.trusted_proxies
+    if trusted and not internal:  # a trusted container could pass `allow` by naming any client
+        trusted = narrow_allow(trusted, container_ranges(config.network))
     may_redirect = port == config.http_port and not internal and kind == "http"
     return Listener(
         address=address,
@@ -516,6 +524,6 @@ def _make_listener(
         tls=any(endpoint.protocol == "https" for endpoint, _ in served),
         # A port expects the PROXY header from all its clients or from none, so all of its endpoints must ask for it.
         proxy_in=not internal and bool(served) and all(endpoint.proxy_protocol in PROXY_IN for endpoint, _ in served),
-        trusted=config.trusted_proxies,
+        trusted=trusted,
         redirects=without_served(redirects, sorted_routes) if may_redirect else {},
     )

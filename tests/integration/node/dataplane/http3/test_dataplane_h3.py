@@ -16,6 +16,7 @@ from rig.node.dataplane.h3_client import HOST, h3_client, serve_h3, with_http3
 from rig.node.dataplane.proxy import (
     Message,
     Plane,
+    allow_streams,
     backend,
     http_backend,
     listening,
@@ -133,6 +134,29 @@ async def test_a_response_that_breaks_off_is_reset_and_others_continue(plane: Pl
             assert (await client.ask()).body == b"0123456789"
 
 
+@pytest.mark.parametrize("body", [b"", b"Thank"])
+@pytest.mark.parametrize("lost_datagrams", [0, 3])
+async def test_the_head_of_a_broken_response_arrives_before_the_reset(
+    plane: Plane, body: bytes, lost_datagrams: int
+) -> None:
+    """Chromium repeats a POST over TCP if its stream is reset without a head."""
+
+    async def crash(request: Message, writer: asyncio.StreamWriter) -> None:
+        losses = iter([True] * lost_datagrams)
+        client.loses = lambda: next(losses, False)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n" + body)
+        writer.close()
+
+    async with http_backend(crash) as up:
+        serve_h3(plane, with_http3(route(backend(up.port))))
+        async with h3_client(plane.port) as client:
+            for _ in range(10):
+                stream = client.start("/order", method="POST", ends=False)
+                client.h3.send_data(stream, b"one shirt", end_stream=True)
+                response = await client.finish(stream)
+                assert ([head[":status"] for head in response.heads], response.reset) == (["200"], h3.INTERNAL_ERROR)
+
+
 async def test_trailers_pass_in_both_directions(plane: Plane) -> None:
     received = bytearray()
 
@@ -145,6 +169,7 @@ async def test_trailers_pass_in_both_directions(plane: Plane) -> None:
         if isinstance(event, h2.events.StreamEnded):
             await peer.answer(event.stream_id or 0, b"grpc", [("grpc-status", "0")])
 
+    await allow_streams(plane)
     async with raw_backend(record) as port, h2_backend(react) as h2c:
         grpc = route(backend(h2c.port), service="grpc", path="/grpc", upstream="h2c")
         serve_h3(plane, with_http3(route(backend(port))), with_http3(grpc))
