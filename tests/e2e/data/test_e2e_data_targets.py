@@ -218,7 +218,8 @@ def test_a_target_that_stops_answering_does_not_keep_a_service_paused(instance: 
     # The target stops at the moment of the pause
     instance.preparation = f"""
 import os, signal, zlayer.node.agent.agent as agent, zlayer.node.agent.data.folder_save as save
-save.PAUSE_S, save.COPY_BYTES, held = 2.0, {"save.COPY_BYTES" if has_space else -1}, agent.Agent.held
+import zlayer.node.agent.data.moment_copy as copy
+save.PAUSE_S, copy.COPY_BYTES, held = 2.0, {"copy.COPY_BYTES" if has_space else -1}, agent.Agent.held
 def stop_target(*given):
     os.kill(int(open("{instance.base}/target.pid").read()), signal.SIGSTOP)
     return held(*given)

@@ -37,9 +37,10 @@ async def test_a_volume_is_listed_copied_replaced_and_removed(tmp_path: Path) ->
         for words in (str(folder), "shop/web", "shop/web/1"):
             assert words in shown.out
         file = tmp_path / "data.tar.zst"
-        done = await api.zlayer("volume", "backup", "--freeze", "shop/data", "-o", str(file))
+        done = await api.zlayer("volume", "backup", "shop/data", "-o", str(file))
         assert done.code == 0, done
         assert len(api.held) == 1
+        assert (await api.zlayer("volume", "backup", "--freeze", "shop/data", "-o", str(file))).code == 0
         for words in (("rm", "--yes"), ("restore", "--replace")):
             refused = await api.zlayer("volume", *words, "shop/data", stdin=file.read_bytes())
             assert refused.code == 1

@@ -116,13 +116,13 @@ async def back_up_volume(
 ) -> Response[str]:
     """Read a volume as a zstd-compressed tar archive with owners, modes, attributes, ACLs and holes.
 
-    With `freeze`, the replicas that use it are paused meanwhile and their requests wait. Without it, files that change
-    during the backup may be inconsistent.
+    The archive has the files of one moment: the replicas that use the volume are paused for the last changes, and their
+    requests wait. `freeze` has no effect.
     """
     volumes, key = deps.data.volumes, volume_key(deployment, volume, replica)
     node = volumes.node_of(key)
     log_write(request, "back-up-volume", key[0], volume=volume_name(key))
-    paused = tuple(AllocationId(allocation.id) for allocation in volumes.users(key)) if freeze else ()
+    paused = tuple(AllocationId(allocation.id) for allocation in volumes.users(key))
     chunks = await start_stream(deps.nodes.stream(node, ReadVolume(volume=key, still=paused)))
     live: Response[Any] = LiveResponse(chunks, streams, ARCHIVE)
     return live

@@ -114,29 +114,29 @@ def remove(names: tuple[str, ...], force: bool, yes: bool, former: str) -> None:
 @volume.command()
 @click.argument("name", metavar=NAME)
 @click.option("-o", "--output", metavar="FILE", help="Write the archive to this file. [standard output]")
-@click.option("--freeze", is_flag=True, help="Pause the replicas that use the volume; their requests wait.")
-def backup(name: str, output: str | None, freeze: bool) -> None:
+@click.option("--freeze", is_flag=True, expose_value=False, help="Has no effect: each archive is consistent.")
+def backup(name: str, output: str | None) -> None:
     """Write a volume's data as a tar archive, compressed by zstd. `zlayer volume restore` and tar can read it.
 
-    Owners, permissions, attributes, ACLs and sparse files are kept. Files that change meanwhile may be inconsistent:
-    for a database use --freeze, or its own backup tool. A program that keeps data only in memory, such as Redis, saves
-    it when it exits: type `zlayer stop` before, and `zlayer start` after.
+    The archive has the files of one moment: the replicas that use the volume are paused for the last changes, and their
+    requests wait. Owners, permissions, attributes, ACLs and sparse files are kept. A program that keeps data only in
+    memory, such as Redis, saves it when it exits: type `zlayer stop` before, and `zlayer start` after.
 
     \b
     Examples:
       zlayer volume backup shop/data > data.tar.zst
-      zlayer volume backup --freeze shop/data -o data.tar.zst
+      zlayer volume backup shop/data -o data.tar.zst
     """
     path, query = _parse_name(name)
     if output in (None, "-"):
         if sys.stdout.isatty():
             raise click.UsageError("an archive cannot be printed to a terminal: add -o FILE, or > FILE")
-        for piece in _download_archive(name, path, {**query, "freeze": freeze}):
+        for piece in _download_archive(name, path, query):
             sys.stdout.buffer.write(piece)
         sys.stdout.buffer.flush()
         return
     file = Path(output or "")
-    count = save_download(file, _download_archive(name, path, {**query, "freeze": freeze}))
+    count = save_download(file, _download_archive(name, path, query))
     click.echo(f"{name}: {format_size(count)} in {file}", err=True)
 
 
@@ -304,7 +304,7 @@ def _parse_name(name: str) -> tuple[str, dict[str, Any]]:
 
 
 def _download_archive(name: str, path: str, query: dict[str, Any]) -> Iterator[bytes]:
-    with connect().download(f"{path}/archive", **query) as pieces:
+    with connect().download(f"{path}/archive", **query, freeze=True) as pieces:  # 0.7.0 pauses only on request
         try:
             yield from pieces
         except UnreachableError as exc:

@@ -17,6 +17,7 @@ from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.ids import AllocationId
 from zlayer.node.agent import NodeVolumes
+from zlayer.node.agent.data import moment_copy
 from zlayer.node.agent.volumes import leftovers
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, open_volume
 from zlayer.node.agent.volumes.volume_mounts import make_volumes
@@ -100,6 +101,32 @@ async def pieces(*data: bytes) -> AsyncIterator[bytes]:
 
 async def archive(volumes: NodeVolumes) -> bytes:
     return b"".join([piece async for piece in volumes.read(KEY, ())])
+
+
+@pytest.mark.parametrize("has_space", [True, False])
+async def test_an_archive_has_the_files_of_the_pause_and_a_slow_reader_prolongs_that_only_without_space(
+    paths: Paths, monkeypatch: pytest.MonkeyPatch, has_space: bool
+) -> None:
+    folder = make(paths)
+    fill(folder)
+    pauses: list[dict[str, object]] = []
+
+    @contextlib.asynccontextmanager
+    async def held(_: Sequence[AllocationId]) -> AsyncIterator[None]:
+        (folder / "rows").write_text("before the pause")
+        pauses.append(snapshot_folder(folder))
+        yield
+        (folder / "rows").write_text("after the pause")
+
+    if not has_space:
+        monkeypatch.setattr(moment_copy, "COPY_BYTES", 0)
+    volumes = NodeVolumes(paths, held)
+    reading = volumes.read(KEY, (AllocationId("web"),))
+    first = await anext(reading)
+    assert (folder / "rows").read_text() == ("after the pause" if has_space else "before the pause")
+    await volumes.write(OTHER, pieces(first, *[piece async for piece in reading]), is_replaced=False, size_bytes=None)
+    assert [snapshot_folder(paths.volumes.joinpath(*OTHER))] == pauses
+    assert not list(paths.backup_staging.glob("*"))
 
 
 async def test_a_restored_copy_is_identical_to_the_volume(paths: Paths) -> None:

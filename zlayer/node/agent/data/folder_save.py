@@ -9,44 +9,23 @@ There are three ways; the first one that works is used:
 
 import asyncio
 import contextlib
-import logging
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
-from functools import partial
+from collections.abc import Sequence
 from pathlib import Path
 
-import msgspec
-
 from zlayer.base.aio import cancel_and_wait
-from zlayer.base.disk_guard import Demand, DiskGuard
-from zlayer.base.files import make_folder, remove_tree
+from zlayer.base.disk_guard import DiskGuard
 from zlayer.errors import BackupTargetError, ConflictError, DataBackupError
-from zlayer.node.agent.data.local_copy import CLOCK_NS, COPY, LocalCopy, Survey, survey_volume
+from zlayer.node.agent.data.local_copy import CLOCK_NS, Survey
+from zlayer.node.agent.data.moment_copy import Pause, Source, copied_at_one_moment, survey_sources, sync_sources
 from zlayer.node.agent.data.restic import Restic, Stored
 from zlayer.node.agent.data.snapshots_core import LIVE_TAG
-from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
-from zlayer.node.agent.volumes.volume_passes import sync_content
 
-log = logging.getLogger(__name__)
-
-PAUSE_S = 20.0  # how long replicas are paused for a local copy, or wait for the target
+PAUSE_S = 20.0  # how long paused replicas wait for the target
 PAUSE_CHECK_S = 0.5
 QUIET_S = 60.0  # volumes without a change for so long probably stay unchanged during the upload
 LIVE_PASSES = 3  # at most; each has only the changes that were made during the previous one
 QUICK_PASS_S = 5.0  # after so short a pass, little has changed
-# restic reads a local copy whole, and of a volume only the changed files
-COPY_BYTES = 10 << 30
-COPY_ENTRIES = 200_000
-_WALK_ERRORS = (OSError, RecursionError)
-
-
-class Source(msgspec.Struct, frozen=True):
-    """A folder to store."""
-
-    path: Path
-    leave_out: tuple[str, ...]  # patterns of paths in the folder
-
 
 Passes = Sequence[Sequence[Stored]]  # for each source, the snapshots that were made; the last one counts
 
@@ -60,7 +39,7 @@ class FolderSave:
         sources: Sequence[Source],
         tags: tuple[str, ...],
         staging: Path,
-        paused: Callable[[], AbstractAsyncContextManager[None]],
+        paused: Pause,
         guard: DiskGuard | None = None,
     ) -> None:
         """`staging`: a folder for the local copies, which is removed afterwards. `paused` pauses the replicas."""
@@ -74,7 +53,7 @@ class FolderSave:
     async def run(self, *, is_stopped: bool) -> Passes:
         """Store the folders. Raises DataBackupError, BackupTargetError, and ConflictError if they change although the
         service `is_stopped` and no other one can be paused."""
-        surveys = await self._survey()
+        surveys = await survey_sources(self._sources)
         quiet_s = time.time() - max(survey.changed_ns for survey in surveys) / 1e9 if surveys else 0.0
         if surveys and (is_stopped or quiet_s > QUIET_S):
             await asyncio.sleep(min(max(CLOCK_NS / 1e9 - quiet_s, 0.0), CLOCK_NS / 1e9))
@@ -84,32 +63,19 @@ class FolderSave:
                 raise ConflictError(
                     "the files changed during the backup", why="the service has started", fix="repeat this"
                 )
-        try:
-            if surveys and (copies := await self._copy(surveys)) is not None:
+        async with copied_at_one_moment(self._sources, surveys, self._staging, self._paused, self._guard) as copies:
+            if copies:
                 return [
                     [await self._restic.save_folder(copy, self._tags, leave_out=(), is_live=False)] for copy in copies
                 ]
-        finally:
-            await asyncio.shield(run_in_volume_thread(self._remove_copies))
         live = [await self._save_live(source) for source in self._sources]
         last = await self._save_paused()
         await self._forget([stored for passes in live for stored in passes])
         return [[*passes, stored] for passes, stored in zip(live, last, strict=True)]
 
-    async def _survey(self) -> Sequence[Survey]:
-        """Return a survey of each folder; none if one cannot be made."""
-        with contextlib.suppress(*_WALK_ERRORS):
-            return [await run_in_volume_thread(survey_volume, one.path, one.leave_out) for one in self._sources]
-        return ()
-
-    async def _sync(self) -> None:
-        """Write the folders to the disk: only then does the next write to a memory-mapped file change its time."""
-        for source in self._sources:
-            await run_in_volume_thread(sync_content, source.path)
-
     async def _save_unchanged(self, before: Sequence[Survey]) -> Passes | None:
         """Store the folders without a pause. None: they have changed since the surveys."""
-        await self._sync()
+        await sync_sources(self._sources)
         async with contextlib.AsyncExitStack() as stack:
             stored, is_complete = [], True
             for source in self._sources:
@@ -117,39 +83,10 @@ class FolderSave:
                 await stack.enter_async_context(process)
                 stored.append(await process.finish_saving(is_incomplete_allowed=True))
                 is_complete &= process.is_complete
-        if is_complete and await self._survey() == before:
+        if is_complete and await survey_sources(self._sources) == before:
             return [[one] for one in stored]
         await self._forget(stored)
         return None
-
-    async def _copy(self, surveys: Sequence[Survey]) -> Sequence[Path] | None:
-        """Copy the folders to the node's disk, and return the copies. None: there is no space or time for them."""
-        used_bytes, entries = sum(one.used_bytes for one in surveys), sum(one.entries for one in surveys)
-        if used_bytes > COPY_BYTES or entries > COPY_ENTRIES:
-            return None
-        try:
-            guard = self._guard.at(self._staging)
-            guard.check(Demand(COPY, used_bytes, entries))  # no image is deleted for it: the backup has another way
-            copies = [
-                LocalCopy(one.path, make_folder(self._staging / str(number) / one.path.name), one.leave_out, guard)
-                for number, one in enumerate(self._sources)
-            ]
-            since_ns = time.time_ns()
-            await self._sync()
-            for copy in copies:
-                await run_in_volume_thread(partial(copy.update, since_ns=since_ns))
-            async with self._paused():
-                deadline = time.monotonic() + PAUSE_S
-                for copy in copies:
-                    await run_in_volume_thread(partial(copy.update, since_ns=0, deadline=deadline))
-        except (*_WALK_ERRORS, ConflictError) as exc:
-            log.warning("no local copy for the backup", extra={"folder": str(self._staging), "why": repr(exc)})
-            return None
-        return [copy.folder for copy in copies]
-
-    def _remove_copies(self) -> None:
-        with contextlib.suppress(OSError):  # there are none, or the next process removes them
-            remove_tree(self._staging)
 
     async def _save_live(self, source: Source) -> list[Stored]:
         passes: list[Stored] = []

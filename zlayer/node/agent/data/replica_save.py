@@ -45,7 +45,8 @@ from zlayer.node.agent.data.dumps_core import (
     list_extensions,
     save_command,
 )
-from zlayer.node.agent.data.folder_save import FolderSave, Source
+from zlayer.node.agent.data.folder_save import FolderSave
+from zlayer.node.agent.data.moment_copy import Source
 from zlayer.node.agent.data.restic import Restic, Stored
 from zlayer.node.agent.data.snapshots_core import backup_tags
 from zlayer.node.agent.data.storage_core import escape, path_patterns, select_storage

@@ -5,6 +5,7 @@ The caller ensures that no replica uses the volume meanwhile, or names the repli
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -17,6 +18,7 @@ from zlayer.model.deployment import Volume
 from zlayer.model.ids import AllocationId
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey, VolumeUse, is_image_volume, volume_name
+from zlayer.node.agent.data.moment_copy import Source, copied_at_one_moment, survey_sources
 from zlayer.node.agent.volumes.initial_content import TEMPORARY
 from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent, read_tracked
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
@@ -67,16 +69,33 @@ class NodeVolumes:
         return await run_in_volume_thread(find_empty_start, volume_folder(self._paths, volume), self._paths, known)
 
     async def read(self, volume: VolumeKey, still: Sequence[AllocationId]) -> AsyncGenerator[bytes, None]:
-        """Yield the volume's content as a compressed archive; the replicas `still` are paused meanwhile.
+        """Yield the volume's content at one moment, as a compressed archive. The replicas `still` are paused for the
+        end of a local copy; without space or time for that copy, until the caller has read everything.
 
         Raises NotFoundError, HostError, TimedOutError.
         """
         folder = volume_folder(self._paths, volume)
         if not await run_in_volume_thread(open_volume, folder):
             raise NotFoundError(f"volume {volume_name(volume)} has no data yet", where=str(folder))
-        async with self.held(still), contextlib.aclosing(pack(folder, leave_out=(TEMPORARY,))) as pieces:
+        async with contextlib.AsyncExitStack() as stack:
+            if still:
+                folder = await stack.enter_async_context(self._unchanging(folder, still))
+            pieces = await stack.enter_async_context(contextlib.aclosing(pack(folder, leave_out=(TEMPORARY,))))
             async for piece in pieces:
                 yield piece
+
+    @contextlib.asynccontextmanager
+    async def _unchanging(self, folder: Path, users: Sequence[AllocationId]) -> AsyncIterator[Path]:
+        """Yield a copy of the folder, or else the folder itself while its users are paused."""
+        sources = [Source(await run_in_volume_thread(folder.resolve), (TEMPORARY,))]
+        surveys = await survey_sources(sources)
+        staging = self._paths.backup_staging / f"archive-{secrets.token_hex(4)}"
+        async with copied_at_one_moment(sources, surveys, staging, partial(self.held, users), self._guard) as copies:
+            if copies:
+                yield copies[0]
+                return
+        async with self.held(users):
+            yield folder
 
     async def write(
         self, volume: VolumeKey, pieces: AsyncIterator[bytes], *, is_replaced: bool, size_bytes: int | None
