@@ -40,7 +40,7 @@ def database_on_a_worker(folder: Path) -> Iterator[Cluster]:
         cluster.start()
         server = cluster.server
         server.zlayer("node", "label", "node-2", "disk=ssd")
-        server.zlayer("backup", "target", "add", "nas", str(folder / "nas"))  # all machines of the test share it
+        server.add_target("nas", str(folder / "nas"))  # all machines of the test share it
         db = {
             "image": {"name": image},
             "volumes": [{"name": "data", "target": "/data"}],

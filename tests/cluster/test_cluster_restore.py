@@ -193,7 +193,7 @@ def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Pat
         cluster.start()
         server, worker = cluster.machines
         server.zlayer("node", "label", "node-2", "disk=ssd")
-        server.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"))
+        server.add_target("nas", str(tmp_path / "nas"))
         for name in ("old", "shop"):
             volumes, placement = [{"name": "data", "target": "/data"}], {"node_selector": {"disk": "ssd"}}
             web = service(volumes=volumes, placement=placement, endpoints=[], health={}, backup={"schedule": "never"})
@@ -256,7 +256,7 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         first, worker, new = cluster.machines
         first.start()
         target, key, file = tmp_path / "nas", tmp_path / "key", tmp_path / "prod.zlbackup"
-        first.zlayer("backup", "target", "add", "nas", str(target))
+        first.add_target("nas", str(target))
         volumes = [{"name": "data", "target": "/data"}]
         first.deploy(deployment("shop", web=service(volumes=volumes, backup={"schedule": "never"})))
         (first.data / "volumes/shop/data/order").write_text("7")
@@ -303,7 +303,7 @@ def test_one_machine_rehearses_a_cluster_whose_worker_has_the_last_release(tmp_p
         server.stop_server()
         server.program = ROOT
         server.start()
-        server.zlayer("backup", "target", "add", "offsite", str(target))
+        server.add_target("offsite", str(target))
         key.write_text(server.zlayer("backup", "key").stdout)
         data = {"volumes": [{"name": "data", "target": "/data"}], "backup": {"proof": {"every": "never"}}}
         files = service(endpoints=[], placement={"nodes": ["node-2"]}, **data)

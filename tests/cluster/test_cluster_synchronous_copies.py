@@ -54,7 +54,7 @@ def running_shop(folder: Path, method: str) -> Iterator[Shop]:
         cluster.start()
         server = cluster.server
         shop = Shop(server, folder, method)
-        server.zlayer("backup", "target", "add", "offsite", str(shop.target))
+        server.add_target("offsite", str(shop.target))
         shop.key.write_text(server.zlayer("backup", "key").stdout)
         server.zlayer("node", "cordon", "node-2")
         server.deploy(shop.file(backup={"schedule": "never"}, standby={"synchronous": True}))

@@ -71,7 +71,7 @@ class RealWorld:
         self._rows = itertools.count(1)
         self._cut: set[str] = set()
         self._backups: dict[str, set[int]] = {}  # by ID: the rows of the service before the backup
-        self._server.zlayer("backup", "target", "add", "nas", str(folder / "nas"))
+        self._server.add_target("nas", str(folder / "nas"))
 
     async def keep_writing(self) -> None:
         """Write a row to each server that accepts it, also on a node that is cut off."""

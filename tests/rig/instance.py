@@ -225,6 +225,12 @@ class Instance:
             assert done.returncode == 0, f"zlayer {' '.join(argv)} → {done.returncode}\n{done.stdout}{done.stderr}"
         return done
 
+    def add_target(self, *words: str, timeout_s: float = 120, piped: str | None = None) -> str:
+        """Add a backup target, and fetch the recovery key, so that backups count as good. Return the output."""
+        added = self.zlayer("backup", "target", "add", *words, timeout_s=timeout_s, piped=piped)
+        self.zlayer("backup", "key")
+        return added.stdout
+
     def spawn(self, *argv: str, stderr: int = subprocess.DEVNULL) -> subprocess.Popen[bytes]:
         """Run the command line in the background and discard its output; `stderr=subprocess.PIPE` keeps the errors."""
         return subprocess.Popen(

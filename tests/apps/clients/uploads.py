@@ -106,6 +106,7 @@ class Uploads(App):
     def backup(self) -> None:
         """Back up everything. Then store a record that the backups of `with_data` get, but not the worker's."""
         self.server.type("backup", "target", "add", "disk", str(self.server.backups), "--all")
+        self.server.type("backup", "key")
         self.server.wait(
             lambda: re.search(r"\b([1-9]) of \1 good", self.server.zlayer("status", check=False).stdout),
             "all backups",

@@ -29,7 +29,7 @@ def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path,
         server, *workers, new = cluster.machines
         cluster.workers = workers
         cluster.start()
-        server.zlayer("backup", "target", "add", "nas", str(target))
+        server.add_target("nas", str(target))
         key.write_text(next(word for word in server.zlayer("backup", "key").stdout.split() if word.startswith("zlr")))
         server.zlayer("node", "cordon")
         server.deploy(deployment("shop", db=db))

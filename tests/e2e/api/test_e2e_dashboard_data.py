@@ -42,7 +42,7 @@ async def test_a_database_is_backed_up_tested_and_restored_by_buttons(node: Inst
     node.deploy(deployment("shop", db=postgres(tmp_path)))
     sql(node, "create table orders as select generate_series(1, 1000) n")
     with rest_server(node.base / "offsite", node.space.enter([])) as address, linked(node) as link:
-        node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         async with browsing(tmp_path) as browser:
             await browser.resize(1440, 900)
             await open_page(browser, link, "#/service/shop/db")
@@ -149,7 +149,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
         return str(node.wait(lambda: node.zlayer(*query, check=False).stdout, "the database", WORK_S)).strip()
 
     with rest_server(node.base / "offsite", node.space.enter([])) as address, linked(node) as link:
-        node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         node.wait(lambda: "shop/db unproven" in node.zlayer("status").stdout, "the failed proof", WORK_S)
         assert "▲ no recent backup of shop/db was restored" in node.zlayer("status").stdout  # and still the exit code 0
         backup = node.json("backup", "ls", "shop/db")[0]["id"]

@@ -68,6 +68,10 @@ async def test_backups_and_notifications_are_set_up_from_their_warnings(
             assert [one["address"] for one in node.json("backup", "target", "ls")] == [address]
 
             assert not [url for url in browser.asked if url.endswith("/backups/key")]
+            await see(browser, "No backup counts as good until you")
+            await press(browser, "Services", "nav")
+            await unfold_warnings(browser)
+            await press(browser, "Save the key")
             await press(browser, "Show the key")
             await see(browser, key := node.zlayer("backup", "key").stdout.strip())
 

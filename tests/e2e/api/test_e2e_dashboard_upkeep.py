@@ -82,7 +82,7 @@ async def test_the_volume_of_a_removed_app_is_removed_after_its_name_is_typed(no
 async def test_the_question_names_the_newest_backup_of_a_removed_app(node: Instance, tmp_path: Path) -> None:
     node.deploy(deployment("wiki", web=service("web:v1", volumes=DATA)))
     node.zlayer("exec", "--user", "0", "wiki/web", "--", "sh", "-c", "echo page > /data/page")
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     node.zlayer("backup", "create", "wiki/web")
     node.zlayer("backup", "verify", "wiki/web")
     node.zlayer("down", "wiki")

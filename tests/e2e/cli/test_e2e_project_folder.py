@@ -131,7 +131,7 @@ def test_the_folder_comes_back_from_a_backup_on_a_new_machine(instance: Instance
     shop.write({"data/a": "1\n", "app.db": "", "conf/c": "3\n"})
     shop.type("ship")
     shop.inside("web", "echo 2 | tee /data/b /app.db")
-    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.add_target("nas", str(tmp_path / "nas"), "--all")
     instance.wait(lambda: "1 of 1 good, 1 proven" in instance.zlayer("status", check=False).stdout, "a proof", 200)
     instance.zlayer("backup", "create")
     (key := tmp_path / "recovery.key").write_text(instance.zlayer("backup", "key").stdout)
@@ -173,7 +173,7 @@ services:
     script = "create user app; create database app owner app; create table orders as select 7 n"
     shop.write({"compose.yaml": compose, ".env": "PASSWORD=swordfish", "init.sql": script})
     shop.type("ship")
-    node.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    node.add_target("nas", str(tmp_path / "nas"), "--all")
     node.wait(lambda: "1 of 1 good, 1 proven" in node.zlayer("status", check=False).stdout, "the proof", 300)
     listed = node.zlayer("backup", "ls", "shop/db").stdout
     assert "files" not in listed, "the dump has failed its proof"
@@ -262,7 +262,7 @@ def test_a_preview_gets_no_ignored_files_and_ship_says_so(instance: Instance, tm
     assert "./www is sent without passport.jpg" in said
 
     # An edit arrives in a copy of the volume only if the copy has the list's key
-    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.add_target("nas", str(tmp_path / "nas"), "--all")
     instance.zlayer("backup", "create", "album/web")
     shop.write({"www/page": "2"})
     shop.type("ship", "--preview", "copy")

@@ -220,6 +220,6 @@ def test_a_completed_service_with_a_granted_folder_is_backed_up(instance: Instan
     script = "echo row | tee -a /data/table /media/table"
     write(shop, load=shell(script, user="root", restart="no", volumes=["data:/data", f"{media}:/media"]))
     shop.type("ship", "--allow-machine")
-    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.add_target("nas", str(tmp_path / "nas"), "--all")
     instance.wait(lambda: "1 of 1 good, 1 proven" in instance.zlayer("status", check=False).stdout, "a proof", 120)
     assert (media / "table").read_text() == "row\n"

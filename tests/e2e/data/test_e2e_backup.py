@@ -77,7 +77,7 @@ def test_a_backup_restores_the_node_on_an_empty_machine(node: Instance) -> None:
 
 @pytest.mark.long
 def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: Instance) -> None:
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
     node.deploy(deployment("shop", web=web))
     (node.data / "volumes/shop/data/order").write_text("7")
@@ -97,7 +97,7 @@ def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: In
 
 def save_state_and_stop(node: Instance, *later: tuple[str, ...]) -> str:
     """Back up the state and the data of a service, run the commands `later`, and stop. Return the state's file."""
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
     node.deploy(deployment("shop", web=web))
     (node.data / "volumes/shop/data/order").write_text("7")
@@ -134,7 +134,7 @@ def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later
 
 @pytest.mark.long  # the test with the only target checks the same message
 def test_the_backup_of_a_removed_target_names_the_command_that_adds_it_again(node: Instance) -> None:
-    node.zlayer("backup", "target", "add", "first", str(node.base / "first"))
+    node.add_target("first", str(node.base / "first"))
     save_state_and_stop(node, ("backup", "create", "shop/web", "--to", "nas"), ("backup", "target", "rm", "nas", "-y"))
     node.start()
     assert "zlayer backup target add nas ADDRESS" in node.zlayer("restore", "shop/web", "--yes", check=False).stderr

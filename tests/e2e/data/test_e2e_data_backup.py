@@ -51,7 +51,7 @@ def shop(module_node: Instance, image: str) -> Iterator[Instance]:
     sql(node, "shop/db", TABLE, DATABASE)
     with rest_server(node.base / "offsite", node.space.enter([])) as address:
         login = f"{USER}\n{PASSWORD}\n"
-        assert "wrote, read and removed" in node.zlayer("backup", "target", "add", "nas", address, piped=login).stdout
+        assert "wrote, read and removed" in node.add_target("nas", address, piped=login)
         yield node
 
 

@@ -12,7 +12,7 @@ def test_a_restore_purges_the_pages_of_another_service(instance: Instance) -> No
     data = service(endpoints=[], volumes=[{"name": "files", "target": "/data"}], backup={"method": "files"})
     instance.start()
     instance.deploy(deployment("shop", web=cached_service("localhost"), data=data))
-    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    instance.add_target("nas", str(instance.base / "nas"))
     instance.wait(lambda: "1 of 1 good" in instance.zlayer("status", check=False).stdout, "the backup", 60)
     page = instance.get("/news")
     assert instance.get("/news") == page

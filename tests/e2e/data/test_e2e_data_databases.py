@@ -17,7 +17,7 @@ Start = Callable[..., None]
 @pytest.fixture(scope="module")
 def server(module_node: Instance) -> Iterator[Instance]:
     """A node with a target, and the secrets `password` and `user`."""
-    module_node.zlayer("backup", "target", "add", "nas", str(module_node.base / "nas"))
+    module_node.add_target("nas", str(module_node.base / "nas"))
     for name, value in (("password", PASSWORD), ("user", "owner")):
         module_node.zlayer("secret", "set", name, "--grant", "*", piped=value)
     yield module_node

@@ -85,7 +85,7 @@ def test_a_stopped_service_is_backed_up_from_its_files(instance: Instance) -> No
     for note in notes:
         note.write_text(str(note))
     node.zlayer("stop", "lab")
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"), "--all")
+    node.add_target("nas", str(node.base / "nas"), "--all")
     node.wait(lambda: "2 of 2 good, 2 proven" in node.zlayer("status", check=False).stdout, "the proofs", 200)
     assert node.try_get("/") != 200
     node.zlayer("restore", "lab/host", "--file", "/a/note", "--to", str(node.base))
@@ -100,7 +100,7 @@ def test_a_stopped_service_is_backed_up_from_its_files(instance: Instance) -> No
 def test_a_folder_that_the_node_does_not_allow_is_not_backed_up(node: Instance) -> None:
     folder = node.base / "private"
     folder.mkdir()
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     node.deploy(deployment("lab", echo=service(volumes=[{"host": str(folder), "target": "/data"}])), check=False)
     assert "does not allow the folder" in node.zlayer("backup", "create", "lab/echo", check=False).stderr
 
@@ -110,7 +110,7 @@ def test_a_restore_overwrites_the_only_folder_unless_another_deployment_mounts_i
     app = service(endpoints=[], volumes=[{"host": str(folder), "target": "/data"}])
     node.deploy(deployment("notes", app=app))
     (folder / "note").write_text("old")
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     node.zlayer("backup", "create", "notes/app")
     (folder / "note").write_text("new")
     node.zlayer("restore", "notes/app", "--yes")
@@ -130,7 +130,7 @@ def test_a_restore_takes_no_folder_away_from_another_deployment(instance: Instan
     config, (scanner,) = node.data / "volumes/index/config/note", node.replicas("scanner/app")
     for file in (config, shared / "1", shared / "same", scratch / "film"):
         file.write_text("old")
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     node.zlayer("backup", "create", "index/app")
     assert [part["name"] for part in node.json("backup", "ls", "index/app")[0]["parts"]] == ["config", "host-media"]
     for file in (config, shared / "1", shared / "2"):
@@ -157,7 +157,7 @@ def test_a_folder_that_is_larger_than_the_disk_of_the_volumes_stops_no_proof_or_
     node.deploy(deployment("lab", echo=service(volumes=mounts)))
     config = node.data / "volumes/lab/config/note"
     node.inside("sh", "-c", f"echo old >{config}; cd {folder}; yes | head -c 80M >film; ln -s film link; chmod 751 .")
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     node.zlayer("backup", "create", "lab/echo")
     assert f"config, without the host folder {folder}" in node.zlayer("backup", "verify", "lab/echo").stdout
     assert f"node's disk: {folder}" in node.zlayer("restore", "lab/echo", "--beside").stdout
@@ -180,7 +180,7 @@ def test_an_unknown_database_that_is_written_to_during_its_backup_comes_back(nod
         "backup": {"schedule": "never"},
     }
     node.zlayer("deploy", str(node.spec_file(deployment("series", db=db))), timeout_s=400)
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
 
     def post(path: str, body: str = "") -> bytes:
         connection = http.client.HTTPConnection("localhost")

@@ -50,7 +50,7 @@ def test_each_method_restores_the_data_of_the_backup(mix: Instance) -> None:
         "exec", "mix/files", "--", "sh", "-c", "cd /srv/uploads && mkdir -p a && echo hello >a/b && chmod 640 a/b"
     )
     mix.zlayer("exec", "mix/files", "--", "chown", "-R", "33:44", "/srv/uploads")
-    mix.zlayer("backup", "target", "add", "nas", str(mix.base / "nas"))
+    mix.add_target("nas", str(mix.base / "nas"))
     mix.wait(lambda: "3 of 3 good" in mix.zlayer("status", check=False).stdout, "the scheduled backups", 60)
     methods = {name: mix.json("backup", "ls", f"mix/{name}")[0]["method"] for name in ("sql", "cache", "files")}
     assert methods == {"sql": "mysql", "cache": "redis", "files": "files"}
@@ -98,7 +98,7 @@ def test_mongodb_is_restored_with_its_documents(instance: Instance, tmp_path: Pa
     run(f"echo '{{\"n\": 7}}' | mongoimport {login}")
     assert '"n":7' in run(f"mongoexport {login}")
 
-    node.zlayer("backup", "target", "add", "docs", str(node.base / "docs"))
+    node.add_target("docs", str(node.base / "docs"))
     assert "docs/db: mongodb" in node.zlayer("backup", "create", "docs/db", "--to", "docs").stdout
     run(f"echo '{{\"n\": 8}}' | mongoimport --drop {login}")
     node.zlayer("restore", "docs/db", "--yes")

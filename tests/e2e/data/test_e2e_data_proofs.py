@@ -12,7 +12,7 @@ FAST = {"min_healthy_time": "0s", "healthy_deadline": "20s"}
 
 @pytest.fixture(scope="module")
 def server(module_node: Instance) -> Instance:
-    module_node.zlayer("backup", "target", "add", "nas", str(module_node.base / "nas"))
+    module_node.add_target("nas", str(module_node.base / "nas"))
     return module_node
 
 

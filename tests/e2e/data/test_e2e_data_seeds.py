@@ -87,7 +87,7 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
         sql("shop", f"create table people as select '{EMAIL}' as email; create role clerk password 'own'; {subscribe}")
         assert "backup target add" in run("ship", str(file), "--preview", "a", code=1)
         with rest_server(node.base / "offsite", node.space.enter([])) as address:
-            node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+            node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
             run("backup", "create", "shop/db")
             run("restore", "shop/db", "--table", "people", "--yes")  # into a second database, which no job masks
             run("backup", "create", "shop/db")
@@ -145,7 +145,7 @@ def test_previews_get_the_files_of_staging_but_not_its_passwords(tmp_path) -> No
         sql("shop-staging", "create table people as select 'tester' as email")
         run("exec", "shop-staging/web", "--", "sh", "-c", 'echo cat >/uploads/photo; echo "$URL" >/settings/app.ini')
         run("exec", "shop-staging/cache", "--", "redis-cli", "set", "cart", "full")
-        node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         for service in ("db", "web", "cache"):
             run("backup", "create", f"shop-staging/{service}")
 
@@ -181,7 +181,7 @@ def test_a_killed_node_leaves_neither_unmasked_data_nor_half_a_preview(tmp_path)
 
         run("deploy", str(file))
         sql("shop", f"create table people as select '{EMAIL}' as email")
-        node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         run("backup", "create", "shop/db")
         kill_after("_prepare")
         assert "-seed-" not in run("status")

@@ -33,7 +33,7 @@ def shop(module_node: Instance, tmp_path_factory: pytest.TempPathFactory) -> Ite
     deploy_orders(node, tmp_path_factory.mktemp("postgres"), ROWS_OF_1_GB)
     assert int(sql(node, "select pg_database_size('postgres')")) > 1e9
     with rest_server(node.base / "offsite", node.space.enter([])) as address:
-        node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        node.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         yield node
 
 
@@ -77,7 +77,7 @@ def test_a_database_of_1_gb_is_backed_up_proven_and_restored_within_the_limits(s
 
 @pytest.mark.quiet
 def test_ten_times_the_files_cost_at_most_ten_times_the_time(node: Instance) -> None:
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     times = []
     for count in (2_000, 20_000):
         name = f"files{count}"

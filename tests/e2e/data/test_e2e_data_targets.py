@@ -78,7 +78,7 @@ def contents(instance: Instance) -> list[str]:
 
 def test_the_backups_of_a_removed_deployment_are_shown_and_can_be_removed(node: Instance, tmp_path: Path) -> None:
     node.deploy(files())
-    node.zlayer("backup", "target", "add", "near", str(tmp_path / "target"))
+    node.add_target("near", str(tmp_path / "target"))
     node.zlayer("backup", "create", "lab/echo")
     assert "is deployed" in node.zlayer("backup", "rm", "lab/echo", "--yes", check=False).stderr
     node.zlayer("down", "lab", "--yes")
@@ -92,7 +92,7 @@ def test_the_backups_of_a_removed_deployment_are_shown_and_can_be_removed(node: 
 
 def test_a_new_target_announces_the_backups_that_it_starts(node: Instance) -> None:
     node.deploy(deployment("lab", echo=service(volumes=[{"name": "files", "target": "/files"}], backup={})))
-    assert "are backed up now" in node.zlayer("backup", "target", "add", "disk", str(node.base / "disk")).stdout
+    assert "are backed up now" in node.add_target("disk", str(node.base / "disk"))
     node.wait(lambda: node.json("backup", "ls", "lab/echo"), "the backup", 60)
 
 
@@ -119,6 +119,7 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
     instance.inside("mkdir", str(disk / "files"))
     with S3Server(disk / "files", instance.space) as server:
         added = instance.zlayer("backup", "target", "add", "s3", server.address, "--all", piped=f"{KEY}\n{SECRET}\n")
+        instance.zlayer("backup", "key")
         assert "All services with data" in added.stdout
         instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it")
 
@@ -143,7 +144,7 @@ def test_the_volumes_of_all_replicas_are_backed_up_by_sftp(instance: Instance, t
         instance.deploy(files(replicas=2))
         for replica in "12":
             (instance.data / "volumes/lab/files" / replica / "data").write_text(replica)
-        instance.zlayer("backup", "target", "add", "nas", f"sftp:root@{NAME}:{tmp_path}/backups")
+        instance.add_target("nas", f"sftp:root@{NAME}:{tmp_path}/backups")
         instance.zlayer("backup", "create", "lab/echo")
         instance.zlayer("restore", "lab/echo", "--file", "files/2/data", "--to", str(tmp_path))
         assert (tmp_path / "data").read_text() == "2"
@@ -169,7 +170,7 @@ def test_a_kill_during_a_restore_leaves_all_volumes_with_data_of_the_same_time(i
     chance, volumes = random.Random(7), [{"name": name, "target": f"/{name}", "per_replica": True} for name in "ab"]
     instance.start()
     instance.deploy(deployment("lab", echo=service(replicas=2, volumes=volumes, backup={"schedule": "never"})))
-    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    instance.add_target("nas", str(instance.base / "nas"))
     notes = [instance.data / f"volumes/lab/{name}/{replica}/note" for name in "ab" for replica in "12"]
 
     def write(text: str) -> None:
@@ -202,7 +203,7 @@ def test_a_kill_during_a_restore_leaves_all_volumes_with_data_of_the_same_time(i
 
 def test_a_broken_target_stops_no_other_and_each_has_the_state(node: Instance) -> None:
     for name in ("near", "far"):
-        node.zlayer("backup", "target", "add", name, str(node.base / name))
+        node.add_target(name, str(node.base / name))
     node.wait(lambda: any((node.base / "far/@cluster/snapshots").iterdir()), "the state at the second target")
     (node.base / "near/lab").touch()
     backup = {"to": ["near", "far"], "proof": {"every": "never"}}
@@ -229,7 +230,7 @@ agent.Agent.held = stop_target
     instance.deploy(files())
     note_pid = ["sh", "-c", f'echo $$ >{instance.base}/target.pid; exec "$@"', "sh"]
     with rest_server(instance.base / "nas", instance.space.enter(note_pid)) as address:
-        instance.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        instance.add_target("nas", address, piped=f"{USER}\n{PASSWORD}\n")
         (instance.data / "volumes/lab/files/note").write_text("kept")
         if not has_space:
             assert "the target is too slow" in instance.zlayer("backup", "create", "lab/echo", check=False).stderr
@@ -249,7 +250,7 @@ def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instan
     check = {"type": "command", "command": ["sh", "-c", "! test -e /files/broken"]}
     fields = {"health": {"interval": "200ms", "check": check}, "volumes": [{"name": "files", "target": "/files"}]}
     node.deploy(deployment("lab", echo=service(**fields, update={"min_healthy_time": "0s", "healthy_deadline": "20s"})))
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     broken = node.data / "volumes/lab/files/broken"
     broken.touch()
     node.zlayer("backup", "create", "lab/echo")
@@ -280,7 +281,7 @@ http.server.HTTPServer(("", 8080), Page).serve_forever()
         "stop": {"grace": "1s"},
     }
     node.zlayer("deploy", str(node.spec_file(deployment("lab", web=web))), timeout_s=400)
-    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.add_target("nas", str(node.base / "nas"))
     broken = node.data / "volumes/lab/files/broken"
     broken.touch()
     node.zlayer("backup", "create", "lab/web")
@@ -303,8 +304,8 @@ def test_the_second_target_alone_brings_a_server_back_with_the_newest_restic(
         for wrong in (f"{KEY}\nwrong\n", f"wrong\n{SECRET}\n"):  # restic would repeat this for 15 minutes
             refused = node.zlayer("backup", "target", "add", "s3", s3.address, piped=wrong, check=False, timeout_s=60)
             assert "check the credentials" in refused.stderr
-        node.zlayer("backup", "target", "add", "cellar", str(node.data / "cellar"))
-        node.zlayer("backup", "target", "add", "s3", s3.address, piped=login, timeout_s=200)  # creates the bucket
+        node.add_target("cellar", str(node.data / "cellar"))
+        node.add_target("s3", s3.address, piped=login, timeout_s=200)  # creates the bucket
         node.zlayer("secret", "set", "word", "--grant", "lab", piped="leaf")
         fields = {"volumes": [{"name": "files", "target": "/files"}], "env": {"WORD": "$S:word"}}
         node.deploy(deployment("lab", echo=service(**fields, backup={"schedule": "never", "to": ["s3"]})))

@@ -39,7 +39,7 @@ def node(instance: Instance, tmp_path: Path) -> Instance:
     instance.start()
     instance.zlayer("secret", "set", "word", "--grant", "shop", piped="first")
     instance.deploy(deployment("shop", db=db))
-    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"))
+    instance.add_target("nas", str(tmp_path / "nas"))
     return instance
 
 

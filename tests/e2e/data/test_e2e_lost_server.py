@@ -26,7 +26,7 @@ def lose_server_with_files(node: Instance) -> dict[str, object]:
         settings.write(f"\nallow_host_path: [{uploads}]\n")
     uploads.mkdir()
     node.start()
-    node.zlayer("backup", "target", "add", "offsite", str(target))
+    node.add_target("offsite", str(target))
     volumes = [{"name": "data", "target": "/data"}, {"host": str(uploads), "target": "/uploads"}]
     web = service("web:v1", volumes=volumes, update={"min_healthy_time": "0s"}, backup={"schedule": "never"})
     node.deploy(deployment("shop", web=web))
@@ -95,7 +95,7 @@ def test_an_earlier_client_recovers_a_new_server(node: Instance, tmp_path: Path,
 def test_a_lost_server_comes_back_with_its_data(node: Instance) -> None:
     image = write_postgres_image(node.base / "image")
     target = node.base / "offsite"
-    node.zlayer("backup", "target", "add", "offsite", str(target))
+    node.add_target("offsite", str(target))
     db = {"image": {"name": image}, "volumes": [{"name": "data", "target": "/data"}], "backup": {"schedule": "never"}}
     node.deploy(deployment("shop", db=db))
     node.wait(lambda: sql(node, "create table if not exists orders (n int); select 1") == "1", "the database")
@@ -121,7 +121,7 @@ def test_a_lost_server_comes_back_with_its_data(node: Instance) -> None:
 @pytest.mark.long
 def test_no_command_succeeds_while_a_service_lacks_its_data_or_is_not_ready(node: Instance) -> None:
     target, key = node.base / "offsite", node.base / "key"
-    node.zlayer("backup", "target", "add", "offsite", str(target))
+    node.add_target("offsite", str(target))
     check = {"type": "command", "command": ["test", "!", "-e", "/data/broken"]}
     update = {"min_healthy_time": "0s", "healthy_deadline": "30s"}
     web = service(
@@ -156,8 +156,8 @@ def test_no_command_succeeds_while_a_service_lacks_its_data_or_is_not_ready(node
 @pytest.mark.long
 def test_restoring_everything_warns_of_a_target_that_cannot_be_read(node: Instance) -> None:
     target, disk, key = node.base / "offsite", node.base / "disk", node.base / "key"
-    node.zlayer("backup", "target", "add", "offsite", str(target))
-    node.zlayer("backup", "target", "add", "disk", str(disk))
+    node.add_target("offsite", str(target))
+    node.add_target("disk", str(disk))
     web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
     node.deploy(deployment("shop", web=web))
     (node.data / "volumes/shop/data/orders").write_text("7")
@@ -200,7 +200,7 @@ def test_each_volume_of_an_app_is_filled_once_with_its_newest_backup(node: Insta
     node.zlayer("job", "run", "shop/report")
     assert "0 of 2 good" in node.zlayer("status", check=False).stdout
     target, key = node.base / "offsite", node.base / "key"
-    node.zlayer("backup", "target", "add", "offsite", str(target), "--all")
+    node.add_target("offsite", str(target), "--all")
     node.wait(lambda: "2 of 2 good" in node.zlayer("status", check=False).stdout, "the backups of the jobs", 200)
     for name, text in (("worker", "old"), ("web", "new")):
         write(text, "media", "queue")

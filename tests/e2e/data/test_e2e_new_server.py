@@ -38,7 +38,7 @@ class Recovery:
         with (node.config / "config.yaml").open("a") as settings:
             settings.write(f"\nallow_host_path: [{self.srv}]\n")
         node.start()
-        node.zlayer("backup", "target", "add", "offsite", str(self._target))
+        node.add_target("offsite", str(self._target))
         self._key.write_text(node.zlayer("backup", "key").stdout)
 
     def lose_server(self) -> None:

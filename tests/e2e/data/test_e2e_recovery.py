@@ -166,7 +166,7 @@ def test_a_rehearsal_reaches_nothing_until_a_real_restore_ends_it(tmp_path: Path
         }
         (node.config / "config.yaml").write_text(json.dumps(settings | {"allow_host_network": True}))
         node.start()
-        node.zlayer("backup", "target", "add", "offsite", str(target))
+        node.add_target("offsite", str(target))
         node.zlayer("notify", "add", "hook", "http://127.0.0.1:9/hook")
         node.deploy(deployment("shop", web=web, mail=cron))
         for note in (node.data / "volumes/shop/data/note", uploads / "note"):

@@ -120,7 +120,7 @@ def test_a_volume_with_a_size_is_reported_when_it_is_full(instance: Instance) ->
 @pytest.mark.long
 def test_a_proof_without_room_is_put_off_and_a_restore_uses_the_reserve(instance: Instance) -> None:
     start_on_small_disk(instance)
-    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    instance.add_target("nas", str(instance.base / "nas"))
     instance.deploy(deployment("shop", web=service("web:v1", volumes=FILES, backup={"schedule": "never"})))
     instance.zlayer("exec", "shop/web", "--", "dd", "if=/dev/urandom", "of=/files/one", "bs=1M", "count=30")
     instance.zlayer("backup", "create", "shop/web")
@@ -219,7 +219,7 @@ def test_a_failed_proof_is_blamed_on_memory_only_after_a_kill_in_its_copy(instan
     """The kernel kills only a child, and its container keeps running."""
     hog, small = "dd if=/dev/zero of=/dev/null bs=1200M count=1", {"memory": "32Mi"}  # a copy may use 1 GiB
     instance.start()
-    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    instance.add_target("nas", str(instance.base / "nas"))
     broken = hog if victim == "the copy" else "true"
     command = {"args": ["sh", "-c", f"if test -e /files/broken; then {broken}; sleep 600; fi; httpd -f -p 8080"]}
     more = {"volumes": FILES, "resources": small, "update": {"min_healthy_time": "0s", "healthy_deadline": "10s"}}

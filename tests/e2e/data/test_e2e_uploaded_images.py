@@ -94,7 +94,7 @@ def test_a_folder_brings_back_the_last_deploy_and_stores_each_layer_once(instanc
     node, folder = instance, instance.base / "offsite"
     node.preparation = QUICK
     node.start()
-    node.zlayer("backup", "target", "add", "offsite", str(folder))
+    node.add_target("offsite", str(folder))
     target = Target(node, str(folder))
     for version in ("v1", "v2", "v3", "v4"):
         ship(node, version)
@@ -118,11 +118,11 @@ def test_s3_gets_images_after_one_command_without_its_credentials(node: Instance
     (tmp_path / "s3").mkdir()
     with S3Server(tmp_path / "s3", node.space) as s3:
         ship(node, "v1")
-        node.zlayer("backup", "target", "add", "s3", s3.address, "--no-images", piped=login, timeout_s=200)
+        node.add_target("s3", s3.address, "--no-images", piped=login, timeout_s=200)
         target = Target(node, s3.address)
         node.wait(target.list_kinds, "the copy of the state", timeout_s=90)
         assert "images" not in target.list_kinds()
-        node.zlayer("backup", "target", "add", "s3", "--images", timeout_s=200)
+        node.add_target("s3", "--images", timeout_s=200)
         target.wait_for("v1")
         target.replace_machine(login)
         node.wait(lambda: node.get()[1] == b"v1", "the app")
@@ -175,7 +175,7 @@ def test_an_image_from_a_delta_rolls_back_and_is_restored_without_its_base(insta
     ship(node, "v2")
     node.zlayer("rollout", "undo", "shop")
     assert node.get()[1] == b"delta"
-    node.zlayer("backup", "target", "add", "offsite", str(folder))
+    node.add_target("offsite", str(folder))
     target = Target(node, str(folder))
     target.wait_for(name.partition(":")[2])
     target.replace_machine()
@@ -210,10 +210,10 @@ def test_status_names_a_needed_reboot_and_the_command_for_a_target_of_an_earlier
     node, mark = instance, instance.base / "reboot-required"
     node.preparation = f"{EARLIER_TARGETS}\nmeter.REBOOT_MARK = meter.Path({str(mark)!r})"
     node.start()
-    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    node.add_target("offsite", str(node.base / "offsite"))
     ship(node, "v1")
     mark.touch()
     node.wait(lambda: "needs a reboot" in node.zlayer("status").stdout, "the notice")
     assert "zlayer backup target add offsite --images" in node.zlayer("status").stdout
-    node.zlayer("backup", "target", "add", "offsite", "--images")
+    node.add_target("offsite", "--images")
     assert "--images" not in node.zlayer("status").stdout

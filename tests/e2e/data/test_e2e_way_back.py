@@ -87,7 +87,7 @@ def test_a_failed_release_has_a_way_back_to_the_rows_before_its_first_attempt(no
     assert (refused.returncode, "there is no backup target" in refused.stderr) == (1, True), refused.stderr
     assert len(node.json("rollout", "history", "shop")) == 1
 
-    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    node.add_target("offsite", str(node.base / "offsite"))
     first = node.deploy(shop(layout), check=False)
     assert (first.returncode, "backed up db as " in first.stderr, "may have" in first.stdout) == (1, True, False)
     assert "may have changed the database db" in first.stderr
@@ -116,7 +116,7 @@ def test_a_failed_release_has_a_way_back_to_the_rows_before_its_first_attempt(no
 
 @pytest.mark.long
 def test_a_continuous_backup_gives_the_moment_before_the_job_without_the_field(node: Instance, layout: Path) -> None:
-    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    node.add_target("offsite", str(node.base / "offsite"))
     file = shop(layout, has_field=False, schedule="never", proof={"every": "never"}, continuous={})
     push(node, layout, 1)
     node.deploy(file)
@@ -145,7 +145,7 @@ mkdir -p /var/lib/postgresql/uploads; echo 1 >/var/lib/postgresql/uploads/$VARIA
     push(node, layout, 1)
     node.zlayer("deploy", file)
     node.zlayer("exec", "shop/web", "--", "sh", "-c", "echo 500 >/data/rows")
-    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    node.add_target("offsite", str(node.base / "offsite"))
     push(node, layout, 2)
     assert "shop has no database service" in node.zlayer("deploy", file, *given_up).stderr
 
@@ -179,7 +179,7 @@ def test_an_undo_whose_code_fails_on_the_new_tables_returns_to_the_data_before_t
         "update": UPDATE | {"backup": True, "min_healthy_time": "3s"},
     }
     file = str(node.spec_file(shop(layout, web=web)))
-    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    node.add_target("offsite", str(node.base / "offsite"))
     for variant, code in ((5, 1), (1, 0), (5, 1), (4, 0)):
         if variant == 4:
             sql(node, "insert into orders select generate_series(1, 500)")

@@ -277,7 +277,7 @@ def test_backups(instance: Instance) -> None:
         instance.deploy(deployment("planned", db=bare | {"backup": {"proof": {"every": "never"}}}))
         watch.expect({"no-backup/bare/db": "warning", "backup/planned/db": "warning"})  # there is no target
         target = instance.base / "target"
-        instance.zlayer("backup", "target", "add", "disk", str(target))
+        instance.add_target("disk", str(target))
         instance.deploy(deployment("bare", db=bare | DATA))
         watch.expect_solved("no-backup/bare/db", "backup/planned/db")
 
@@ -364,7 +364,7 @@ def test_ordinary_life_is_no_problem(watch: ProblemWatch) -> None:
         )
 
     node.deploy(shop("1"))
-    node.zlayer("backup", "target", "add", "disk", str(node.base / "target"))
+    node.add_target("disk", str(node.base / "target"))
     node.zlayer("maintenance", "on", "shop/closed")
     with visitors(node, "web/", "db/", "closed/", "polled/poll", "scanned/wp-login.php", "last/"):
         assert node.ask("/bug", host="quiet.test").status == 500

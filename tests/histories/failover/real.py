@@ -152,7 +152,7 @@ class RealWorld(World):
         server.deploy(self.file())
         server.wait(lambda: self.sql(TABLE) is not None, "the database")
         if "restore" in self._actions:
-            server.zlayer("backup", "target", "add", "nas", str(self._folder / "nas"))
+            server.add_target("nas", str(self._folder / "nas"))
             server.zlayer("backup", "create", "shop/db")
         hosts = server.zlayer("exec", "shop/one", "--", "cat", "/etc/hosts").stdout.splitlines()
         self.address = next(line.split()[0] for line in hosts if "db" in line.split())

@@ -19,7 +19,7 @@ from histories.simulated_nodes import Folder
 from histories.simulated_server import DATA, SERVER
 from histories.virtual_time import VirtualClock
 from zlayer.api.routes.major_upgrades import upgrade_data
-from zlayer.data import Author
+from zlayer.data import Author, read_key
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.storage.data import DataRestoreRequest, TargetRequest
 from zlayer.security.keys import SealingKey
@@ -101,7 +101,7 @@ class Story:
         self.site.write()
         await self.add_target()
         await asyncio.sleep(CATCH_UP_S)
-        self.key = await self.site.control.data.state_backups.recovery_key()
+        self.key = read_key((await self.site.control.data.state_backups.show_key()).word)
         if self.app:
             await self.upload()
         await self.backup()
@@ -331,8 +331,7 @@ class Story:
 
     async def new_key(self) -> None:
         self.former_keys.append(self.key)
-        await self.site.control.data.state_backups.show_key(is_new=True)
-        self.key = await self.site.control.data.state_backups.recovery_key()
+        self.key = read_key((await self.site.control.data.state_backups.show_key(is_new=True)).word)
 
     # -- the servers ---------------------------------------------------------------------------------------------------
 

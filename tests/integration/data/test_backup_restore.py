@@ -61,6 +61,15 @@ async def restore_backup(file: Path, paths: Paths, key: SealingKey, *known: str)
     return await restore(file, paths, (key,), SteadyClock(), [AllocationId(one) for one in known])
 
 
+@pytest.mark.parametrize("is_typed", [True, False])
+async def test_a_recovery_key_that_has_opened_the_backup_counts_as_known(tmp_path: Path, is_typed: bool) -> None:
+    file, key, _ = await make_backup(tmp_path / "old")  # from before the key was shown
+    own_key = KeyringFile(machine_paths(tmp_path / "old").sealing_keys).load().keys[0]
+    await restore_backup(file, machine_paths(tmp_path / "new"), key if is_typed else own_key)
+    async with BackupServer(tmp_path / "new").running() as server:
+        assert server.backups.is_key_known == is_typed
+
+
 async def test_an_empty_machine_continues_as_the_server(tmp_path: Path) -> None:
     file, key, secret = await make_backup(tmp_path / "old")
     before = BackupServer(tmp_path / "old")

@@ -97,7 +97,7 @@ class Shop:
     def add_target(self, name: str = "offsite", address: str = "") -> str:
         """Add a target, by default a folder, and return its address."""
         address = self._addresses[name] = address or str(self.node.base / name)
-        self.node.zlayer("backup", "target", "add", name, address, piped=f"{KEY}\n{SECRET}\n")
+        self.node.add_target(name, address, piped=f"{KEY}\n{SECRET}\n")
         return address
 
     def file(self, major: int = 17, *, backup: dict[str, Any] | None = None, **fields: object) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 from litestar import Request, Response, get, post
-from litestar.params import FromPath, JSONBody
+from litestar.params import FromPath, FromQuery, JSONBody
 
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, OwnNode
@@ -56,14 +56,17 @@ async def read_backup(name: FromPath[str], deps: Deps, streams: OpenStreams) -> 
     responses=problems(400, 409, 413, 415),
     opt={"role": "admin"},
 )
-async def show_backup_key(data: JSONBody[BackupKeyRequest], deps: Deps, request: Caller) -> BackupKey:
+async def show_backup_key(
+    data: JSONBody[BackupKeyRequest], deps: Deps, request: Caller, is_shown: FromQuery[bool] = True
+) -> BackupKey:
     """Return the recovery key, which opens backups on any machine.
 
     `is_new` replaces the key first, and backs up the state. The new key opens no earlier backup of the state.
+    Backups count as good only after this call, unless `is_shown` is false because the caller does not keep the key.
     """
     log_write(request, "new-backup-key" if data.is_new else "show-backup-key", "")
     keeps_former = data.is_new and deps.data.backups.targets.keeps_former_keys
-    key = await deps.data.state_backups.show_key(is_new=data.is_new)
+    key = await deps.data.state_backups.show_key(is_new=data.is_new, is_shown=is_shown)
     return msgspec.structs.replace(key, keeps_former=keeps_former)
 
 

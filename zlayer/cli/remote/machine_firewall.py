@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import click
 
+from zlayer.cli.confirm import is_script
 from zlayer.cli.output import printable
 from zlayer.cli.remote.machine_firewall_core import FirewallPlan, plan_firewall, write_remote_command
-from zlayer.cli.remote.machine_questions import is_script
 from zlayer.cli.remote.machine_setup import MachineSetup
 from zlayer.errors import HostError
 

@@ -1,6 +1,5 @@
 """What `zlayer machine add` asks at a terminal when it has started a cluster: terms, builds, messages and backups."""
 
-import os
 import shutil
 import sys
 from collections.abc import Callable
@@ -8,6 +7,7 @@ from collections.abc import Callable
 import click
 import msgspec
 
+from zlayer.cli.confirm import is_script
 from zlayer.cli.monitoring import notify
 from zlayer.cli.output import printable
 from zlayer.cli.remote.machine_setup import MachineSetup
@@ -79,11 +79,6 @@ def offer_messages_and_backups(cluster: ApiClient) -> None:
     for path, ask in ((notify.PATH, add_messages), (backup_target.PATH, add_backups)):
         if not cluster.get(path, list[msgspec.Raw]):
             _repeat_until_accepted(ask)
-
-
-def is_script() -> bool:
-    """Return whether no person reads and answers questions."""
-    return not (sys.stdin.isatty() and sys.stdout.isatty()) or bool(os.environ.get("ZLAYER_AUTO_CONFIRM"))
 
 
 def _repeat_until_accepted(ask: Callable[[], None]) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 from zlayer.base.files import write_atomically
+from zlayer.cli.confirm import is_ci
 from zlayer.cli.ship.gitignore import select_ignored
 from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
 from zlayer.model.origins import short_hash
@@ -86,7 +87,7 @@ def name_checkout(folder: Path) -> str:
     name = short_hash(ascii((socket.gethostname(), *place)))  # servers know the checkouts of 0.6.0 by this hash
     if job := [os.environ[variable] for variable in JOB_VARIABLES if os.environ.get(variable)]:
         return short_hash(name, ascii(job))
-    if os.environ.get("CI", "").lower() not in ("", "0", "false"):
+    if is_ci():
         return name
     file = _find_state_folder() / "checkouts" / short_hash(ascii((_read_machine_id(), *place)))
     with contextlib.suppress(OSError, ValueError):

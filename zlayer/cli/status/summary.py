@@ -92,7 +92,9 @@ def format_data_summary(data: DataSummary) -> str:
         return f"{text}; {data.message}"
     if data.unprotected and not data.problems:
         text += f"; not backed up: {first_names(data.unprotected)}. Add `backup: {{}}` to the deployment file"
-    if data.good < data.total and not (data.problems or data.unprotected):
+    if data.is_key_missing and not data.problems:
+        text += "; none counts until you save the recovery key: zlayer backup key"
+    elif data.good < data.total and not (data.problems or data.unprotected):
         text += "; the others have no checked backup of their present data yet"
     return text
 

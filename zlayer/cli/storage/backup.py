@@ -35,11 +35,12 @@ from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, list_data_changes, verify_data_backup
 from zlayer.cli.storage.download import save_download
+from zlayer.cli.storage.recovery_key import borrow_key, print_key
 from zlayer.client.api_client import ApiError, service_path
 from zlayer.config import Config
 from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
-from zlayer.model.storage.backups import BackupKey, BackupKeyRequest, BackupView
+from zlayer.model.storage.backups import BackupView
 from zlayer.model.storage.data_summary import REHEARSAL, DataSummary
 
 if TYPE_CHECKING:
@@ -187,21 +188,10 @@ def key(is_new: bool, deployment: str | None, key_file: str | None) -> None:
     if deployment is not None:
         from zlayer.data import read_key, repository_password
 
-        if key_file is not None:
-            secret = _read_recovery_key(key_file)
-        else:
-            secret = read_key(connect().send("POST", f"{PATH}/key", BackupKeyRequest(), BackupKey).word)
+        secret = _read_recovery_key(key_file) if key_file is not None else read_key(borrow_key(connect()))
         click.echo(repository_password(secret, deployment.lower()))
         return
-    recovery_key = connect().send("POST", f"{PATH}/key", BackupKeyRequest(is_new=is_new), BackupKey)
-    click.echo("This key and a backup together reveal every secret. Write the key down, and keep it apart:", err=True)
-    click.echo(recovery_key.word)
-    if recovery_key.keeps_former:
-        click.echo(
-            "warning: the former key still opens the targets for 7 days after a restore of the state, and during a "
-            "fork, because another server may need it. To lock somebody out now, change the target's own keys",
-            err=True,
-        )
+    print_key(connect(), is_new=is_new)
 
 
 @backup.command()

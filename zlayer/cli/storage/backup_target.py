@@ -6,10 +6,11 @@ from urllib.parse import quote
 
 import click
 
-from zlayer.cli.confirm import confirm
+from zlayer.cli.confirm import confirm, is_ci, is_script
 from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
+from zlayer.cli.storage.recovery_key import print_key
 from zlayer.model.api import NodeView
 from zlayer.model.storage.data import CREDENTIALS, BackupTarget, TargetRequest, scheme_of
 from zlayer.model.storage.data_summary import DataSummary
@@ -53,6 +54,9 @@ def add(name: str, address: str | None, has_all: bool | None, has_images: bool |
     script, write each on its own line of standard input. They are stored encrypted. SFTP and rclone use the settings of
     root on each node. Without ADDRESS, only the options of an existing target change.
 
+    At a terminal, this also prints the recovery key, unless somebody has it already. A script gets it by `zlayer backup
+    key`; until then, no backup counts as good.
+
     \b
     Examples:
       zlayer backup target add offsite s3:https://s3.example.com/acme-backups --all
@@ -72,11 +76,13 @@ def add(name: str, address: str | None, has_all: bool | None, has_images: bool |
         click.echo("All services with data in volumes are backed up each night, the first time now: zlayer status")
     else:
         _print_coverage(client.get("/api/v1/data-backups", DataSummary))
-    if not client.get("/api/v1/node", NodeView).is_backup_key_known:
-        click.echo(
-            "The recovery key was never printed. Other machines cannot open a backup without it: zlayer backup key",
-            err=True,
-        )
+    if client.get("/api/v1/node", NodeView).is_backup_key_known:
+        return
+    if is_script() or is_ci():
+        click.echo("No backup counts as good until you save the recovery key: zlayer backup key", err=True)
+    else:
+        click.echo("If this server is lost, only the recovery key opens the backups.", err=True)
+        print_key(client)
 
 
 def _print_coverage(summary: DataSummary) -> None:

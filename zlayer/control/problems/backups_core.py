@@ -131,6 +131,18 @@ def _of_service(name: str, kind: str = "backup") -> partial[Problem]:
     return partial(Problem, kind=kind, deployment=name.partition("/")[0], services=(name,))
 
 
+def find_missing_key(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield a problem while the only key of the targets' backups would be lost with the servers."""
+    if status.is_key_missing:
+        yield Problem(
+            kind="recovery-key",
+            subject=TARGETS,
+            summary="nobody has saved the recovery key",
+            cause="without it, no other machine can open the backups",
+            command="zlayer backup key",
+        )
+
+
 def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the continuous backups whose changes are waiting, and those that have lost some."""
     for name, record in status.continuous.items():

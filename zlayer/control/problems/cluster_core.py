@@ -32,6 +32,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     continuous: Mapping[str, ContinuousRecord] = {}  # like `data_plans`
     unprotected: Sequence[str] = ()  # services with data whose file does not mention backups
     targets: Mapping[str, TargetRecord] = {}  # of backups, by name
+    is_key_missing: bool = False  # see `DataSummary`
     stored_at: Mapping[str, Set[str]] = {}  # by a target that cannot be read: the services with backups there
     copies: Mapping[str, CopyRecord] = {}  # of volumes on other nodes, by DEPLOYMENT/NAME[/REPLICA]
     formers: Sequence[FormerRecord] = ()

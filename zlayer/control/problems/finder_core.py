@@ -56,6 +56,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     certificates_core.find_bad_certificates,
     certificates_core.find_unordered_certificates,
     backups_core.find_failed_backups,
+    backups_core.find_missing_key,
     backups_core.find_unsent_changes,
     backups_core.find_lost_targets,
     backups_core.find_broken_copies,

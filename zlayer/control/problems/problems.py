@@ -76,7 +76,7 @@ class Problems:
             *(tables.jobs, tables.runs, tables.nodes, tables.outages, tables.certificates, tables.hosts),
             *(tables.backups, tables.data_plans, tables.data_targets, tables.volume_copies, tables.notice_targets),
             tables.repos,
-            *(tables.data_continuous, tables.volume_formers),
+            *(tables.data_continuous, tables.volume_formers, tables.backup_keys),
         )
 
     def remember(self, observation: Observation, shortest_s: float) -> Records:
@@ -134,6 +134,7 @@ class Problems:
             continuous={"/".join(key): record.value for key, record in cache.snapshot(tables.data_continuous).items()},
             unprotected=data.unprotected,
             targets=targets,
+            is_key_missing=data.is_key_missing,
             stored_at={name: self._services_at(name) for name, target in targets.items() if target.problem},
             copies={volume_name(key): record.value for key, record in cache.snapshot(tables.volume_copies).items()},
             formers=[record.value for record in cache.snapshot(tables.volume_formers).values()],

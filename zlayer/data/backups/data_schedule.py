@@ -27,6 +27,7 @@ from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.leftover_backups import LeftoverBackups, find_leftovers
 from zlayer.data.backups.recovery_core import has_present_data
 from zlayer.data.backups.state_uploads import KEY as STATE_KEY
+from zlayer.data.state.backups import is_key_known
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import BackupPolicy, Deployment
 from zlayer.model.storage.data import FILE_METHODS, DataPlan, StateDelay
@@ -126,12 +127,13 @@ class DataSchedule:
         tables = self._tables.deployments, self._tables.data_backups
         continuous = self._cache.snapshot(self._tables.data_continuous)  # a database also reports without a target
         has_target = bool(self._cache.snapshot(self._tables.data_targets))
+        is_key_missing = has_target and not is_key_known(self._tables, self._cache)
         bad = self.find_behind() | {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
         good = {
             key: plan
             for key, plan in services.items()
-            if plan.good_at > 0 and key not in bad and self._is_recoverable(key)
+            if plan.good_at > 0 and key not in bad and not is_key_missing and self._is_recoverable(key)
         }
         return DataSummary(
             good=len(good),
@@ -144,6 +146,7 @@ class DataSchedule:
             unprotected=tuple(sorted(unprotected)),
             leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
             has_backups=has_target and bool(self._cache.snapshot(self._tables.data_backups) or continuous),
+            is_key_missing=is_key_missing,
         )
 
     def _list_state_delays(self) -> Mapping[str, StateDelay]:

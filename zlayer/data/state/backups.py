@@ -51,6 +51,12 @@ NO_BACKUP = BackupRecord()
 FORMER = "former-"  # start of the keys of earlier recovery keys in the store
 
 
+def is_key_known(tables: Tables, cache: WatchCache) -> bool:
+    """Return whether an operator has got the recovery key. Raises StoreError while the state is not known."""
+    record = cache.snapshot(tables.backup_keys, partial=True).get((BACKUP_KEY,))
+    return record is not None and record.value.shown_at > 0
+
+
 class Backups:
     """Creates backups, one at a time. The leader runs `turn` in a loop, and every server runs `check_last`."""
 
@@ -356,12 +362,11 @@ class Backups:
     @property
     def is_key_known(self) -> bool:
         """Whether the recovery key was ever shown. Raises as `last`."""
-        record = self._cache.snapshot(self._tables.backup_keys, partial=True).get((BACKUP_KEY,))
-        return record is not None and record.value.shown_at > 0
+        return is_key_known(self._tables, self._cache)
 
-    async def show_key(self, *, is_new: bool = False) -> BackupKey:
-        """Return the recovery key and record that it was shown. `is_new` replaces it first, and makes a backup
-        that it opens. Raises SealError, StoreError, ConflictError."""
+    async def show_key(self, *, is_new: bool = False, is_shown: bool = True) -> BackupKey:
+        """Return the recovery key, and record that it `is_shown` to an operator. `is_new` replaces it first, and makes
+        a backup that it opens. Raises SealError, StoreError, ConflictError."""
         if is_new and self._config.is_rehearsal:
             why = "it would open none of production's backups"
             raise ConflictError("a rehearsal makes no new recovery key", why=why, fix="do this on production")
@@ -369,7 +374,7 @@ class Backups:
         records = self._tables.backup_keys
         try:
             record = await records.get(BACKUP_KEY)
-            if record.value is not None:
+            if record.value is not None and is_shown:
                 shown = msgspec.structs.replace(record.value, shown_at=self._clock.now())
                 await self._cache.write(self._tables, (records.compare(record),), (records.op_put(BACKUP_KEY, shown),))
         except StoreError as exc:  # show the key all the same: the operator can ask for it again

@@ -2,7 +2,7 @@
 
 import logging
 import shutil
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -46,6 +46,15 @@ async def keep_later_keys(present: Paths, new: Paths, clock: Clock, *, is_foreig
         for key, (record, secret) in later.items():
             sealed = ring.seal(secret, place_of(records.store_key(key), "key"))
             await records.put(key, msgspec.structs.replace(record, key=sealed))
+
+
+async def note_known_key(new: Paths, given: Iterable[SealingKey], clock: Clock) -> None:
+    """Record that an operator has the recovery key of the state in `new`, if it is among the keys `given` for the
+    restore. The state may be from before that key was shown. Raises StoreError, SealError."""
+    record, secret = (await _read_keys(new.store, new.sealing_keys, clock)).get((BACKUP_KEY,), (None, b""))
+    if record is not None and not record.shown_at and any(key.secret == secret for key in given):
+        async with SqliteStore(new.store, clock, Config().store) as store:
+            await Tables(store).backup_keys.put(BACKUP_KEY, msgspec.structs.replace(record, shown_at=clock.now()))
 
 
 async def _read_present_keys(present: Paths, scratch: Path, clock: Clock) -> _Keys:

@@ -19,7 +19,7 @@ from zlayer.data.state.adapt_state import adapt_state, read_servers
 from zlayer.data.state.content import FileEntry
 from zlayer.data.state.envelope import Header
 from zlayer.data.state.install_state import DRAFT, KEPT, READY, finish_restore, remove_partial_restores
-from zlayer.data.state.later_keys import keep_later_keys
+from zlayer.data.state.later_keys import keep_later_keys, note_known_key
 from zlayer.data.state.sandbox import open_backup, paths_in
 from zlayer.data.state.storage import read_header
 from zlayer.data.state.succession import Succession
@@ -100,6 +100,7 @@ async def restore(
         )
         missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup, is_stopped=is_stopped)
         await keep_later_keys(paths, new, clock, is_foreign=missing.has_foreign_folders)
+        await note_known_key(new, keys, clock)
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
         make_folder(new.agent)
         write_atomically(new.restored, msgspec.json.encode(mark))

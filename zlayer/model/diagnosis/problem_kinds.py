@@ -134,6 +134,7 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
     "gap": ProblemRow("", is_repeated=False),
     "target": ProblemRow("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "no-target": ProblemRow("there is a backup target now", "backup_after_s"),
+    "recovery-key": ProblemRow("the recovery key was fetched", "backup_after_s"),
     "fork": ProblemRow("the fork of the {} is settled"),
     "record": ProblemRow("the records of the {} can be read again"),
     "failover": ProblemRow(

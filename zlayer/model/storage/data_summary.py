@@ -29,3 +29,4 @@ class DataSummary(msgspec.Struct, frozen=True, kw_only=True):
     proven: int | None = None  # good ones whose service was healthy on a restored backup; None: an older server
     has_backups: bool = False  # of any service, also without a schedule; their targets have the cluster's state
     leftovers: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of services that are not deployed, and still have backups
+    is_key_missing: bool = False  # there is a target, and no operator has the recovery key: no backup is good

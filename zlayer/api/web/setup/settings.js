@@ -31,11 +31,12 @@ export function view(live, [part], redraw) {
   if (isLimited(live)) return [head, empty("Settings concern all apps, and your token is limited to some.")];
   live.addFeeds([BACKUP_TARGETS, DATA_BACKUPS, NOTICE_TARGETS]);
   targetForm.redraw = noticeForm.redraw = redraw;
-  const parts = [backups(live), keySection(live), notifications(live)];
+  const parts = { backups: backups(live), key: keySection(live), notifications: notifications(live) };
+  const names = Object.keys(parts).sort((one, other) => (other === part) - (one === part)); // the linked part is first
   return [
     head,
     !may(live, "admin") && h("p", { class: "notice", key: "role" }, "Only an admin may change these settings."),
-    part === "notifications" ? [parts[2], parts[0], parts[1]] : parts,
+    names.map((name) => parts[name]),
   ];
 }
 
@@ -65,6 +66,8 @@ function backups(live) {
     "Backups",
     listing(live, BACKUP_TARGETS, "Backup targets", columns, "There is no backup target, so no app's data is backed up."),
     names.length > 0 && h("p", { class: "notice", key: "unprotected" }, "In no backup yet: ", names),
+    live.value(DATA_BACKUPS.key)?.is_key_missing &&
+      h("p", { class: "notice wrong", key: "key" }, "No backup counts as good until you ", link("settings/key", "save the recovery key"), "."),
     may(live, "admin") && addTarget(live),
   );
 }

@@ -13,7 +13,12 @@ const OF_REPLICAS = ["service", "replicas", "requests", "restarts"]; // kinds fo
 const DAY_S = 86400;
 const BACKUPS = ["settings", "Set up backups"];
 // By kind: the page on which an admin solves the problem, and the text of the link
-const SOLUTIONS = { "no-target": BACKUPS, "no-backup": BACKUPS, messages: ["settings/notifications", "Set up notifications"] };
+const SOLUTIONS = {
+  "no-target": BACKUPS,
+  "no-backup": BACKUPS,
+  "recovery-key": ["settings/key", "Save the key"],
+  "messages": ["settings/notifications", "Set up notifications"],
+};
 
 // The service or deployment whose logs concern the problem; empty: none.
 export const logsOf = ({ subject, services, deployment }) => (services.includes(subject) ? subject : deployment);
