@@ -36,6 +36,8 @@ setup-long: # further requirements of the tests marked `long`
 	    micromamba create -q -y -p build/github -c conda-forge actionlint gh
 	@[ -x build/targets/bin/minio ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/targets -c conda-forge minio-server mongodb mongo-tools
+	@[ -x build/mysql/bin/mysqld ] || ! command -v micromamba >/dev/null || \
+	    micromamba create -q -y -p build/mysql -c conda-forge mysql-server mysql-client
 	@command -v npm >/dev/null || [ -x build/oidc-provider/bin/npm ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/oidc-provider -c conda-forge nodejs=26
 	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/oidc-provider/node_modules/oidc-provider ] || ! command -v npm >/dev/null || \

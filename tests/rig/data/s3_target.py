@@ -18,11 +18,10 @@ KEY, SECRET = "AKEXAMPLE", "secret/key+1"
 PORT = 19000
 
 
-def find_program(name: str) -> str:
-    """Return the path of a program that Debian does not have."""
-    path = shutil.which(f"build/targets/bin/{name}")
-    words = "micromamba create -y -p build/targets -c conda-forge minio-server mongodb mongo-tools"
-    assert path is not None, f"{name} is missing: {words}"
+def find_program(name: str, folder: str = "targets") -> str:
+    """Return the path of a program that Debian does not have. `folder`: its environment of conda-forge, in `build`."""
+    path = shutil.which(f"build/{folder}/bin/{name}")
+    assert path is not None, f"{name} is missing: install micromamba, and type `make setup-long`"
     return str(Path(path).absolute())
 
 

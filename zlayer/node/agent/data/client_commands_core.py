@@ -6,7 +6,6 @@ from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_LOGIN, 
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.data.dumps_core import (
     LOCK_WAIT,
-    MAX_PACKET,
     MONGODB_PROMPT,
     NOT_DUMPED,
     OWN_DATABASE,
@@ -16,20 +15,16 @@ from zlayer.node.agent.data.dumps_core import (
     redis_script,
     with_mongodb,
 )
+from zlayer.node.agent.data.mysql_dump_core import DUMP_MYSQL
 
 # Root, unless the image has generated its password and printed it once
 _MYSQL = f"""\
 {MYSQL_SETTING}user=root password=${{MYSQL_PWD:-$(either ROOT_PASSWORD)}} database=$(either DATABASE)
 [ -z "$(either RANDOM_ROOT_PASSWORD)" ] || user=$(either USER) password=$(either PASSWORD)
-dump=$(command -v mariadb-dump || echo mysqldump)
 export MYSQL_PWD="$password"
 """
-# MySQL writes the server's transaction IDs into the dump, which no other server with data accepts
-MYSQL_DUMP = f"""\
-case $("$dump" --help) in *set-gtid-purged*) set -- --set-gtid-purged=OFF "$@" ;; esac
-exec "$dump" --user="$user" --single-transaction --quick --routines --events --triggers --hex-blob --no-tablespaces \\
-  --default-character-set=utf8mb4 --max-allowed-packet={MAX_PACKET} "$@"
-"""
+# $1: the database. The rest: options of mysqldump. Only root may read the tablespaces
+MYSQL_DUMP = f'{DUMP_MYSQL}dump_mysql "$user" "$@" --no-tablespaces\n'
 NEEDS_DATABASE = '[ -n "$database" ] || { echo "the service has no MYSQL_DATABASE" >&2; exit 1; }\n'
 REDIS_FILE = """\
 read_config() { "$cli" --raw config get "$1" | sed -n 2p; }
@@ -49,7 +44,7 @@ def with_postgres(script: str, *arguments: str) -> tuple[str, ...]:
 
 
 def with_mysql(script: str, *arguments: str) -> tuple[str, ...]:
-    """Return the command that runs a script with `client`, `dump`, `user`, `database` and MYSQL_PWD."""
+    """Return the command that runs a script with `client`, `user`, `database` and MYSQL_PWD."""
     return ("sh", "-c", _MYSQL + script, "sh", *arguments)
 
 
@@ -74,7 +69,7 @@ def print_dump(engine: Engine, command: Sequence[str]) -> tuple[str, ...]:
         case "postgres":
             return with_postgres(f'psql -XqAtw -c "$1" >&2; exec pg_dump {LOCK_WAIT}', _WARN_OF_EXTENSIONS)
         case "mysql":
-            return with_mysql(f'{NEEDS_DATABASE}set -- -- "$database"\n{MYSQL_DUMP}')
+            return with_mysql(f'{NEEDS_DATABASE}set -- "$database"\n{MYSQL_DUMP}')
         case "mongodb":
             return with_mongodb("mongodump", "--archive", "--quiet")
         case "redis":

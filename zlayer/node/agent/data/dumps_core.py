@@ -11,7 +11,15 @@ import msgspec
 from zlayer.model.databases.recognition import find_engine
 from zlayer.model.deployment import BackupMethod, ImageSpec, Service
 from zlayer.model.storage.data import GLOBALS, DataPart
-from zlayer.model.storage.database_logins import POSTGRES_ASK, POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
+from zlayer.model.storage.database_logins import (
+    MYSQL_SETTING,
+    POSTGRES_ASK,
+    POSTGRES_LOGIN,
+    SETTING,
+    connection_of,
+    read_requirepass,
+)
+from zlayer.node.agent.data.mysql_dump_core import DUMP_MYSQL, MAX_PACKET
 
 # Names that servers create: in the data folder, and where the log or a tablespace has its own volume
 _DATABASE_FILE = re.compile(
@@ -25,10 +33,10 @@ NOT_DUMPED = ("timescaledb", "citus")
 LOCK_WAIT = "--lock-wait-timeout=5min"  # a migration may lock a table for long
 TOOL_MISSING = 127  # exit code of a shell that does not find a command
 
-MAX_PACKET = 1 << 30  # the largest value that MySQL and MariaDB allow; a dump doubles the size of binary values
 CHECKER = "zlayer_restore"  # an account of MySQL that exists only while a restored server is checked
 
-_POSTGRES = f'{POSTGRES_LOGIN}exec "$@"\n'
+# With a database's own `array_nulls = off`, a load would turn NULL in an array into the text "NULL"
+_POSTGRES = f'{POSTGRES_LOGIN}export PGOPTIONS="$PGOPTIONS -c array_nulls=on"\nexec "$@"\n'
 # $1: the end of the tool's name. $2: the password of CHECKER; empty: log in as root
 _MYSQL = f"""\
 {SETTING}tool=$1 user={CHECKER} password=$2
@@ -39,8 +47,11 @@ if [ -z "$password" ]; then
 fi
 export MYSQL_PWD="$password"
 command -v "mariadb$tool" >/dev/null && exec "mariadb$tool" --user=$user "$@"
-case $tool in -dump) tool=dump ;; -admin) tool=admin ;; esac
-exec "mysql$tool" --user=$user "$@"
+exec "mysql${{tool#-}}" --user=$user "$@"
+"""
+_DUMP_ALL_MYSQL = f"""\
+{MYSQL_SETTING}{DUMP_MYSQL}export MYSQL_PWD="${{MYSQL_PWD:-$(either ROOT_PASSWORD)}}"
+dump_mysql root '' --flush-privileges
 """
 _MONGODB = f"""\
 {SETTING}user=$(setting MONGO_INITDB_ROOT_USERNAME)
@@ -233,9 +244,7 @@ def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[
         case "postgres":
             return _postgres_dumps(databases)
         case "mysql":
-            words = ("--all-databases", "--single-transaction", "--quick", "--routines", "--events", "--triggers")
-            argv = _mysql("-dump", *words, "--hex-blob", "--flush-privileges", f"--max-allowed-packet={MAX_PACKET}")
-            return (Dump(DataPart(name="all databases", file="all.sql"), argv),)
+            return (Dump(DataPart(name="all databases", file="all.sql"), ("sh", "-c", _DUMP_ALL_MYSQL)),)
         case "mongodb":
             argv = with_mongodb("mongodump", "--archive")
             return (Dump(DataPart(name="all databases", file="all.archive"), argv),)
@@ -417,7 +426,7 @@ def _psql(*argv: str) -> tuple[str, ...]:
 
 
 def _mysql(tool: str, *argv: str, password: str = "") -> tuple[str, ...]:
-    """`tool`: the end of a program's name, such as `-dump`. With a `password`, CHECKER logs in, else root."""
+    """`tool`: the end of a program's name, such as `-admin`. With a `password`, CHECKER logs in, else root."""
     return ("sh", "-c", _MYSQL, "sh", tool, password, *argv)
 
 

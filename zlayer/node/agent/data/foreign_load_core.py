@@ -20,7 +20,6 @@ from zlayer.node.agent.data.dumps_core import (
     COUNT_MYSQL,
     COUNT_POSTGRES,
     KEEP_HEALTH_CHECK,
-    MAX_PACKET,
     REDIS_LOGIN,
     RETURN_HEALTH_CHECK,
     Dump,
@@ -31,6 +30,7 @@ from zlayer.node.agent.data.dumps_core import (
     redis_script,
     with_mongodb,
 )
+from zlayer.node.agent.data.mysql_dump_core import MAX_PACKET
 
 PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE"'
 # The image's scripts may have created tables and further databases
@@ -202,7 +202,7 @@ def copy_accounts(engine: Engine, *, is_last: bool) -> tuple[Dump, Load]:
         dump = dump_commands(engine)[0]
         return dump, (last_commands if is_last else load_commands)(engine, [dump.part])[0]
     if engine == "mysql":
-        dump_argv = with_mysql(f"{_IF_ROOT}set -- --databases mysql\n{MYSQL_DUMP}")
+        dump_argv = with_mysql(_IF_ROOT + MYSQL_DUMP, "mysql", "--databases")
         script = f'{_IF_ROOT}{{ echo "$1"; cat; echo "$2"; }} | {_MYSQL}'
         return Dump(part, dump_argv), Load(part, with_mysql(script, KEEP_HEALTH_CHECK, RETURN_HEALTH_CHECK))
     return Dump(part, with_mongodb("mongodump", "--archive", "--db=admin")), last_commands(engine, [part])[0]
@@ -215,7 +215,7 @@ def copy_database(engine: Engine, name: str) -> tuple[Dump, Load]:
         return dump, load_commands(engine, [dump.part])[0]
     part = DataPart(name=name, file="")
     if engine == "mysql":
-        dump_argv = with_mysql(MYSQL_DUMP, "--add-drop-database", "--databases", "--", name)
+        dump_argv = with_mysql(MYSQL_DUMP, name, "--add-drop-database", "--databases")
         return Dump(part, dump_argv), Load(part, with_mysql(f"exec {_MYSQL}"))
     load_argv = with_mongodb("mongorestore", "--archive", "--drop", "--stopOnError")
     return Dump(part, with_mongodb("mongodump", "--archive", f"--db={name}")), Load(part, load_argv)

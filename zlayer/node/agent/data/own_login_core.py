@@ -11,7 +11,8 @@ import msgspec
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import GLOBALS, DataPart, SourceLogin
 from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_LOGIN
-from zlayer.node.agent.data.dumps_core import CHECKER, MAX_PACKET, Load, last_commands
+from zlayer.node.agent.data.dumps_core import CHECKER, Load, last_commands
+from zlayer.node.agent.data.mysql_dump_core import DUMP_MYSQL, MAX_PACKET
 
 # $1, $2: the other service's user and database. The rest: all databases of the dump
 _POSTGRES = f"""\
@@ -45,10 +46,9 @@ end
 """  # noqa: S608, E501 - only constants are inserted
 # $1, $2: the same. $3: the password of CHECKER, which may change accounts, but grant nothing
 _MYSQL = f"""\
-{MYSQL_SETTING}set -e
+{MYSQL_SETTING}{DUMP_MYSQL}set -e
 text() {{ printf "'%s'" "$(printf %s "$1" | sed "s/'/''/g")"; }}
 name() {{ printf '`%s`' "$(printf %s "$1" | sed 's/`/``/g')"; }}
-dump=$(command -v mariadb-dump || echo mysqldump)
 sql() {{ {{ echo "set sql_mode = 'NO_BACKSLASH_ESCAPES';"; cat; }} | "$client" --user="${{1:-root}}" --binary-mode -N; }}
 old=$1 from=$2 user=$(either USER) to=$(either DATABASE) root=${{MYSQL_PWD:-$(either ROOT_PASSWORD)}}
 remote="alter user if exists root@'%' identified by $(text "$root")"
@@ -61,8 +61,7 @@ export MYSQL_PWD="$root"
 if [ -n "$to" ] && [ -n "$from" ] && [ "$from" != "$to" ]; then
   collation=$("$client" --user=root -Ne 'select @@collation_database' "$from")
   printf '%s\\n' "create database if not exists $(name "$to"); alter database $(name "$to") collate $collation;" | sql
-  {{ "$dump" --user=root --routines --events --triggers --hex-blob --max-allowed-packet={MAX_PACKET} "$from" || kill $$; }} |
-    "$client" --user=root --max-allowed-packet={MAX_PACKET} "$to"
+  {{ dump_mysql root "$from" || kill $$; }} | "$client" --user=root --max-allowed-packet={MAX_PACKET} "$to"
   printf '%s\\n' "drop database $(name "$from");" | sql
 fi
 for account in "$old" "$user"; do

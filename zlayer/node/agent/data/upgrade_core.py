@@ -22,7 +22,7 @@ export PGOPTIONS="{_SESSION} $1" PGCLIENTENCODING="$2"
 shift 2
 exec "$@"
 """
-_LOADING = "-c maintenance_work_mem=128MB"
+_LOADING = "-c maintenance_work_mem=128MB -c array_nulls=on"
 _LOCK_WAIT = "--lock-wait-timeout=30s"  # the trial reads the running server, where a migration may lock a table
 
 _DESCRIBE = """\
