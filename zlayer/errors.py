@@ -442,7 +442,7 @@ class VolumeRefusedError(ContainerStartError):
 
 
 class UninitializedError(ContainerStartError):
-    """The first initialization of a PostgreSQL did not finish, and its image would not repeat it."""
+    """The first start of a database did not finish, and zlayer could not set its files aside."""
 
     code = "uninitialized"
     temporary = False

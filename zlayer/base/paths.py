@@ -79,6 +79,11 @@ class Paths(msgspec.Struct, frozen=True):
         return self.agent / "disks"
 
     @property
+    def first_starts(self) -> Path:
+        """The notes of databases whose first start has not finished."""
+        return self.agent / "first-starts"
+
+    @property
     def logs(self) -> Path:
         """One folder per allocation, and `past` with the logs of ended attempts by service."""
         return self.data / "logs"

@@ -214,6 +214,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # With `like_docker`: TCP ports on which the node has seen the replica listen; None: not known yet
     ports: tuple[int, ...] | None = None
     is_grace_ending: bool = False  # the replica is still stopping, `Stop.streams_s` after its signal
+    set_aside: tuple[str, ...] | None = None  # the volume of which a failed first start has become a former copy
     reason: Reason | None = None  # of `message`; None: the node runs a release up to 0.5.0
     # Set by the servers: why a running database gets no connections (`find_hold` in storage/standby_holds.py)
     hold: Hold = ""

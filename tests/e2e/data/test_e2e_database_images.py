@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from rig.convert.fake_images import write_fake_images
 from rig.data.postgres import VERSION
 from rig.earlier_release import ROOT, earlier_release
 from rig.instance import Instance
+from rig.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -67,17 +69,21 @@ def scripted(images: Path, sql: str, *args: str) -> dict[str, object]:
     return service | {"update": {"min_healthy_time": "0s"}} | ({"command": {"args": args}} if args else {})
 
 
-def fail_initialization(node: Instance, **services: object) -> str:
-    """Deploy, and return the advice, which `status` and `why` must give as well."""
+def fail_deploy(node: Instance, *options: str, **services: object) -> str:
     file = node.base / "shop.yaml"
     file.write_text(json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": services}))
-    failed = node.zlayer("deploy", str(file), check=False, timeout_s=120)
+    failed = node.zlayer("deploy", str(file), *options, check=False, timeout_s=200)
     assert failed.returncode == 1
-    advice = failed.stderr.rpartition("try: ")[2].partition("; for more")[0]
-    for text in (failed.stderr, node.zlayer("status", check=False).stdout, node.zlayer("why", "shop").stdout):
-        assert "the first initialization of PostgreSQL did not finish" in text
-        assert advice in text
-    return advice
+    return failed.stderr
+
+
+def read_refusal(node: Instance) -> str:
+    """Return the advice of `status` for a first start that is not repeated; `why` must give it as well."""
+    refusal = "the first start of the database did not finish"
+    node.wait(lambda: refusal in node.zlayer("status", check=False).stdout, "the refusal", 60)
+    why = " ".join(node.zlayer("why", "shop").stdout.split())
+    assert refusal in why
+    return why
 
 
 def follow(node: Instance, advice: str) -> None:
@@ -85,34 +91,119 @@ def follow(node: Instance, advice: str) -> None:
         node.zlayer(*shlex.split(command), *["--yes"] * command.startswith("volume rm"))
 
 
-def test_a_failed_initialization_is_not_ready_until_the_advice_is_followed(node: Instance, images: Path) -> None:
-    advice = fail_initialization(node, db=scripted(images, "create table a (); select oops"))
-    follow(node, advice.partition("To use the data as it is")[0])
-    deploy(node, db=scripted(images, "create table a as select 7"))
-    assert Database(node, "shop").ask("table a", "-At") == "7"
+def list_copies(node: Instance) -> list[str]:
+    """Return the IDs of the former copies on the disk."""
+    return [path.name.rpartition("-")[2] for path in (node.data / "volumes/shop").glob(".*.former-*")]
+
+
+def test_a_failed_first_start_is_repeated_and_one_that_has_listened_is_not(node: Instance, images: Path) -> None:
+    fail_deploy(node, db=scripted(images, "create table half (); select oops"))
+    node.wait(lambda: "a repeated first start" in node.zlayer("volume", "ls").stderr, "the former copy")
+    deploy(node, db=scripted(images, "create table half (); create table a as select 7"))
+    db = Database(node, "shop")
+    db.ask("insert into a values (8)")
+    os.kill(pid := node.replicas("shop/db")[0]["pid"], signal.SIGKILL)
+    node.wait(lambda: [one for one in node.replicas("shop/db") if one["pid"] != pid and one["is_ready"]], "it", 60)
+    assert db.ask("table a", "-At").split() == ["7", "8"]
+    assert list_copies(node) == ["firststart"]
+    assert "stray" not in node.zlayer("status", check=False).stdout
 
 
 @pytest.mark.long
-def test_half_initialized_data_can_be_kept(node: Instance, images: Path) -> None:
+def test_half_initialized_data_can_be_brought_back(node: Instance, images: Path) -> None:
     db = scripted(images, "create table a as select 7; select oops")
-    follow(node, fail_initialization(node, db=db).partition("To use the data as it is")[2])
+    fail_deploy(node, db=db)
+    listed = node.wait(lambda: re.search("zlayer (volume move .*)", node.zlayer("volume", "ls").stderr), "the copy")
+    node.zlayer("stop", "shop/db")
+    node.zlayer(*listed[1].split(), "--yes", timeout_s=300)
     deploy(node, db=db)
     assert Database(node, "shop").ask("table a", "-At") == "7"
 
 
 @pytest.mark.long
-def test_a_corrected_option_does_not_start_a_server_without_its_database(node: Instance, images: Path) -> None:
-    fail_initialization(node, db=scripted(images, "", "-c", "shared_preload_libraries=absent"))
-    follow(node, fail_initialization(node, db=scripted(images, "")))
-    deploy(node, db=scripted(images, ""))
-    assert Database(node, "shop").ask("select 7", "-At") == "7"
+@pytest.mark.parametrize("size", [{}, {"size": "300Mi"}], ids=["folder", "disk image"])
+def test_mariadb_gets_all_tables_of_a_corrected_script(node: Instance, images: Path, size: dict[str, str]) -> None:
+    def mariadb(script: str) -> dict[str, object]:
+        start = '[ -d /var/lib/mysql/mysql ] || echo "$0" | /entry.sh --bootstrap || exit 1; exec /entry.sh'
+        env = {"MYSQL_ROOT_PASSWORD": "$R:db", "MYSQL_DATABASE": "shop"}
+        return server(f"oci:{images}:mariadb", 3306, "/var/lib/mysql", **env) | {
+            "command": {"entrypoint": ["sh", "-c", start, f"create table shop.a (n int);\n{script}"]},
+            "volumes": [{"name": "data", "target": "/var/lib/mysql", **size}],
+        }
+
+    fail_deploy(node, db=mariadb("create tabel shop.b (n int);"))
+    deploy(node, db=mariadb("create table shop.b (n int);"))
+    assert Database(node, "shop").ask("show tables", "-N").split() == ["a", "b"]
 
 
 @pytest.mark.long
-def test_the_advice_works_after_the_roll_back_of_a_new_database(node: Instance, images: Path) -> None:
+def test_a_database_that_fails_on_data_from_before_keeps_it(node: Instance, images: Path) -> None:
+    deploy(node, db=scripted(images, "create table a as select 7"))
+    node.zlayer("volume", "backup", "shop/db", "-o", archive := str(node.base / "db.tar.zst"))
+    node.zlayer("stop", "shop/db")
+    node.zlayer("volume", "rm", "--force", "--yes", "shop/db")
+    node.zlayer("volume", "restore", "shop/db", archive)
+    fail_deploy(node, db=scripted(images, "", "-c", "shared_preload_libraries=absent"))
     deploy(node, db=scripted(images, ""))
-    follow(node, fail_initialization(node, db=scripted(images, ""), new=scripted(images, "select oops")))
-    deploy(node, db=scripted(images, ""), new=scripted(images, ""))
+    assert (Database(node, "shop").ask("table a", "-At"), list_copies(node)) == ("7", [])
+
+
+@pytest.mark.long
+def test_a_first_start_in_a_bind_mount_is_refused_until_the_folder_is_emptied(instance: Instance, images: Path) -> None:
+    (folder := instance.base / "rows").mkdir()
+    instance.extra += ["--allow-host-path", str(folder)]
+    instance.start()
+    volumes = {"volumes": [{"host": str(folder), "target": "/var/lib/postgresql/data"}]}
+    fail_deploy(instance, db=scripted(images, "select oops") | volumes)
+    assert f"empty {folder} on its node" in read_refusal(instance)
+    instance.zlayer("stop", "shop/db")
+    subprocess.run(["find", folder, "-mindepth", "1", "-delete"], check=True)
+    deploy(instance, db=scripted(images, "create table a as select 7") | volumes)
+    assert Database(instance, "shop").ask("table a", "-At") == "7"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keeps_data", [True, False])
+def test_a_first_start_that_the_node_has_not_seen_to_its_end_is_left_to_the_operator(
+    node: Instance, images: Path, keeps_data: bool
+) -> None:
+    deploy(node, "--detach", db=scripted(images, "create table a as select 7; checkpoint; select pg_sleep(600)"))
+    node.wait(lambda: "CHECKPOINT" in node.zlayer("logs", "shop/db", check=False).stdout, "the script", 120)
+    node.kill_server()
+    node.simulate_reboot()
+    node.start()
+    advice = read_refusal(node)
+    assert not list_copies(node)
+    if keeps_data:
+        Path(re.findall(r"remove (\S+) on its node", advice)[0]).unlink()
+    else:
+        follow(node, advice.partition("To start with an empty database")[2].partition("To use")[0])
+    deploy(node, db=scripted(images, "create table a as select 8"))
+    assert Database(node, "shop").ask("table a", "-At") == ("7" if keeps_data else "8")
+
+
+@pytest.mark.long
+def test_a_database_that_has_listened_while_the_node_was_killed_keeps_its_rows(node: Instance, images: Path) -> None:
+    wait = "copy (select) to program 'until [ -e $PGDATA/go ]; do sleep 0.1; done'"
+    deploy(node, "--detach", db=scripted(images, f"create table a as select 7; checkpoint; {wait}"))
+    node.wait(lambda: "CHECKPOINT" in node.zlayer("logs", "shop/db", check=False).stdout, "the script", 120)
+    pid = node.replicas("shop/db")[0]["pid"]
+    node.kill_server()
+    next((node.data / "volumes/shop/db").rglob("postmaster.opts")).with_name("go").touch()
+    wait_until(lambda: Path(f"/proc/{pid}/comm").read_text() == "postgres\n", "the server")
+    node.start()
+    node.zlayer("rollout", "status", "shop", timeout_s=300)
+    os.kill(pid, signal.SIGKILL)
+    node.wait(lambda: [one for one in node.replicas("shop/db") if one["pid"] != pid and one["is_ready"]], "it", 60)
+    assert (Database(node, "shop").ask("table a", "-At"), list_copies(node)) == ("7", [])
+
+
+@pytest.mark.long
+def test_the_corrected_deploy_works_after_the_roll_back_of_a_new_database(node: Instance, images: Path) -> None:
+    deploy(node, db=scripted(images, ""))
+    fail_deploy(node, db=scripted(images, ""), new=scripted(images, "", "-c", "shared_preload_libraries=absent"))
+    deploy(node, db=scripted(images, ""), new=scripted(images, "create table a as select 7"))
+    assert node.zlayer("db", "shell", "shop/new", "--", "-Atc", "table a").stdout == "7\n"
 
 
 @pytest.mark.long

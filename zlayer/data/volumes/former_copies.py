@@ -18,7 +18,15 @@ from zlayer.model.ids import NodeId
 from zlayer.model.problems import REPLACED_COPY
 from zlayer.model.records import Decision
 from zlayer.model.storage.deletion_core import Original
-from zlayer.model.storage.former_data import MAY_BE_NEWER, OTHER_BRANCH, OUTVOTED, FormerRecord, FormerStep, rank_stray
+from zlayer.model.storage.former_data import (
+    FIRST_START_ID,
+    MAY_BE_NEWER,
+    OTHER_BRANCH,
+    OUTVOTED,
+    FormerRecord,
+    FormerStep,
+    rank_stray,
+)
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Operation, Record, Tables, WatchCache
 
@@ -51,7 +59,7 @@ def find_way_back(cache: WatchCache, tables: Tables, volume: VolumeKey, *, since
         if former.volume == volume and not former.is_ordered and (former.node,) in cache.snapshot(tables.stats)
     ]
     strays = sorted((one for one in formers if one.why in MAY_BE_NEWER), key=lambda one: rank_stray(one.why, one.at))
-    recent = (former for former in formers if former.at >= since)
+    recent = (former for former in formers if former.at >= since and former.id != FIRST_START_ID)
     newest = strays[0] if strays else max(recent, key=lambda former: former.at, default=None)
     node = cache.find(tables.nodes, newest.node).value if newest is not None else None
     return newest.command(node.name) if newest is not None and node is not None else ""

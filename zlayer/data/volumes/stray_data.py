@@ -17,11 +17,13 @@ from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.former_data import (
+    FIRST_START_ID,
     REJOINED,
     STRAY,
     STRAY_FORMER,
     STRAY_STANDBY,
     FormerRecord,
+    first_start_copy,
     former_id,
     former_time,
 )
@@ -147,6 +149,8 @@ class StrayData:
             at = min(former_time(name), self._clock.now())
             why = REJOINED if key not in survey.left and self._has_continued(key, at) else STRAY_FORMER
             former = FormerRecord(volume=key, node=node, id=name, at=at, why=why, is_only_copy=True)
+            if name == FIRST_START_ID:
+                former = first_start_copy(key, node, at)
             if former.key not in known:
                 unknown = absent(formers.store_key(former.key))
                 await cache.write(tables, (unknown,), (formers.op_put(former.key, former),))

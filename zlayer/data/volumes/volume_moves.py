@@ -16,6 +16,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.data.node_calls import Pull, check_orders
+from zlayer.data.volumes.first_start_copies import FirstStartCopies
 from zlayer.data.volumes.former_copies import FormerCopies
 from zlayer.data.volumes.former_returns import FormerReturns
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
@@ -89,6 +90,7 @@ class VolumeMoves:
         self._takeovers = StandbyTakeovers(tables, cache, clock, volumes, self._plans, nodes)
         self._formers = FormerCopies(tables, cache, clock, nodes)
         self._strays = StrayData(tables, cache, clock, nodes)
+        self._first_starts = FirstStartCopies(tables, cache, clock, nodes)
         self._returns = FormerReturns(tables, cache, clock, volumes, self._plans, nodes)
         self._changed = cache.changed(tables.volume_moves, tables.outages)  # a node that is back has a copy
         self._formers_changed = cache.changed(tables.volume_formers, tables.outages, tables.volumes, tables.nodes)
@@ -172,6 +174,7 @@ class VolumeMoves:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_formers(), name="former copies")
             group.create_task(self._strays.run(), name="stray data")
+            group.create_task(self._first_starts.run(), name="copies of first starts")
             while True:
                 running = {key: task for key, task in running.items() if not task.done()}
                 for key, record in self._records().items():

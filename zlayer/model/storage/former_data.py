@@ -20,6 +20,7 @@ TAKEOVER_LEFT = "a takeover"  # with `is_only_copy`, it may have acknowledged co
 OUTVOTED = "a takeover by servers with an old state"  # which could not know that the standby lacked commits
 OLD_DATABASE = "the return of newer data"  # it lacked commits, but may have some of its own
 OTHER_BRANCH = "a restore of another branch"  # the same of a folder that a rehearsal or a replaced server has left
+FIRST_START_ID = "firststart"  # of the files that a database's failed first start has left; the next ones replace them
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
@@ -65,6 +66,11 @@ class NodeSurvey(msgspec.Struct, frozen=True, kw_only=True):
 
     formers: tuple[tuple[VolumeKey, str], ...] = ()  # volume and ID of each former copy with data
     left: tuple[VolumeKey, ...] = ()  # volumes that the restored state has on the node, and that have left it since
+
+
+def first_start_copy(volume: VolumeKey, node: NodeId, at: float) -> FormerRecord:
+    """Return the record of the copy FIRST_START_ID, which the node has made already."""
+    return FormerRecord(volume=volume, node=node, id=FIRST_START_ID, at=at, why="a repeated first start")
 
 
 def rank_stray(why: str, at: float) -> tuple[int, float]:

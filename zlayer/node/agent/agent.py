@@ -350,6 +350,13 @@ class Agent:
         own = (one for one in assignments if one.allocation.deployment == allocation.deployment)
         return tuple(one for one in own if one.allocation.service != allocation.service)
 
+    def running_beside(self, allocation: Allocation) -> tuple[Assignment, ...]:
+        """Return the deployment's other allocations that may have a container on this node, also runs."""
+        states = (replica.state for replica in self._replicas.values())
+        running = (state.assignment for state in states if state.phase in ("creating", "running", "stopping"))
+        own = (one for one in running if one.allocation.deployment == allocation.deployment)
+        return tuple(one for one in own if one.allocation.id != allocation.id)
+
     async def find_image_volume(self, volume: VolumeKey) -> Path:
         """Return the folder with a replica's data in volumes that only its image declares. Raises HostError."""
         if not self._is_adopted:

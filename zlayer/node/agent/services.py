@@ -72,6 +72,9 @@ class NodeReplicas(Protocol):
     def other_services(self, allocation: Allocation) -> tuple[Assignment, ...]:
         """Return the allocations of the deployment's other services on this node."""
 
+    def running_beside(self, allocation: Allocation) -> tuple[Assignment, ...]:
+        """Return the deployment's other allocations that may have a container on this node, also runs."""
+
     def network_of(self, allocation: Allocation, service: str) -> Attachment | None:
         """Return the network of the running replica of `service` with the allocation's number; None: none runs."""
 

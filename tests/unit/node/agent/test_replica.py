@@ -211,6 +211,9 @@ class FakeReplicas:
     def find_former(self, allocation: Allocation) -> None:
         return None
 
+    def running_beside(self, allocation: Allocation) -> tuple[()]:
+        return ()
+
     def other_services(self, allocation: Allocation) -> tuple[()]:
         return ()
 

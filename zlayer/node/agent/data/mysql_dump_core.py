@@ -119,7 +119,8 @@ end
       "start transaction with consistent snapshot;" "$plan" | ask
   }}
   without_end() {{ LC_ALL=C sed '${{/^-- Dump completed/d;}}'; }}
-  join_pieces() {{ LC_ALL=C sed 's/\\t0x\\t//g; s/\\tNULL\\tNULL\\t/NULL/g' | LC_ALL=C tr -d '\\t' | LC_ALL=C tr '\\032' '\\t'; }}
+  join_pieces() {{ LC_ALL=C sed 's/\\t0x\\t//g; s/\\tNULL\\tNULL\\t/NULL/g' |
+    LC_ALL=C tr -d '\\t' | LC_ALL=C tr '\\032' '\\t'; }}
   # Runs a command through a filter, and fails with either of them
   through() {{
     filter=$1

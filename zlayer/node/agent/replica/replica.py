@@ -30,6 +30,7 @@ from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_watch import HealthWatch
 from zlayer.node.agent.health.listening_ports import watch_ports
+from zlayer.node.agent.replica.first_start import FirstStart
 from zlayer.node.agent.replica.freezer import Freezer
 from zlayer.node.agent.replica.hidden_changes import HiddenChanges
 from zlayer.node.agent.replica.image_pull import pull_image
@@ -45,7 +46,6 @@ from zlayer.node.agent.replica.state import KEPT_LOGS, ReplicaState
 from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import suggest_volume
-from zlayer.node.agent.volumes.postgres_files import check_initialization
 from zlayer.node.agent.volumes.redis_files import adapt_redis_files
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.images import StoredImage
@@ -76,6 +76,7 @@ class Replica:
         self._freezer = Freezer(self._record, services, self._task_wake, self.uploads.catch_up)
         self.files = KeptFiles(self._record, services)
         self._hidden = HiddenChanges(self._record, services)
+        self._first_start = FirstStart(self._record, services)
         self._assignment: Assignment | None = state.assignment
         self._image: StoredImage | None = None
         self._limits = ContainerLimits(self._record, services, self._wake)
@@ -134,6 +135,7 @@ class Replica:
 
     async def wake_and_wait(self) -> None:
         """Return when the container is awake. Raises TimeoutError."""
+        self._first_start.note_access()
         await self._freezer.wake_and_wait()
 
     def held(self) -> AbstractAsyncContextManager[None]:
@@ -200,6 +202,7 @@ class Replica:
     async def run(self) -> None:
         """Carry out steps until the allocation is removed. After NodeStateError or OSError, call it again."""
         try:
+            await self._first_start.resume()
             await self._follow_steps()
         finally:
             await self.uploads.close()
@@ -255,9 +258,11 @@ class Replica:
             case "pull" | "prepare" | "init" | "create" | "start":
                 await self._attempt(step)
             case "run":
-                await self._watch_container()
+                async with self._first_start.watching():
+                    await self._watch_container()
             case "stop":
-                await self._stop()
+                async with self._first_start.watching():
+                    await self._stop()
             case "clean":
                 await self._clean()
             case "forget":
@@ -393,11 +398,11 @@ class Replica:
             for target in new_targets:
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
             if spec.mounts:
-                await run_in_volume_thread(check_initialization, spec, assignment)
                 spec = await provide_sources(spec, record, services)
                 spec, adapted = await run_in_volume_thread(adapt_redis_files, spec)
                 if adapted:
                     record.note_event("volume", adapted)
+            await self._first_start.check(spec)
             kept = services.states.volumes_of(record.id)
             record.keeps_data = not assignment.allocation.run and any(
                 mount.source is not None and mount.source.is_relative_to(kept) for mount in spec.mounts
@@ -505,6 +510,7 @@ class Replica:
             self._record.note_end(waiting.result())
         except NotFoundError:
             self._record.note_end(None, "gone")
+        await self._first_start.judge()
         await self._record.save()
 
     async def _note_health(self, health: HealthWatch) -> None:
@@ -579,6 +585,7 @@ class Replica:
             log.warning("stop failed", extra={"container": self.container, "why": str(exc)})
             await self._services.clock.sleep(self._services.config.loop.pause_s)
             return  # lifecycle_core still sees a running container, and stops it again
+        await self._first_start.judge()
         self._warn_of_kill()
         try:
             # Before reporting the exit: the successor that waits for it needs the address and the network link

@@ -54,6 +54,7 @@ class ReplicaRecord:
         self.is_prepared = False  # the attempt could start, and waits for the replica that it replaces
         # Has data in volumes that only the image declares: the next replica with this number must find it
         self.keeps_data = False
+        self.set_aside: tuple[str, ...] | None = None  # see AllocationStatus
         self._databases: tuple[str, ...] = ()
         self._is_grace_ending = False
         self._data: tuple[DataPath, ...] = ()
@@ -136,6 +137,7 @@ class ReplicaRecord:
             ports=state.ports,
             is_completed=self._is_completed,
             is_grace_ending=state.phase == "stopping" and self._is_grace_ending,
+            set_aside=self.set_aside,
             reason=Reason(),
         )
 

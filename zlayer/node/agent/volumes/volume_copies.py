@@ -309,25 +309,38 @@ class VolumeCopies:
         remove_empty_parents(volume, self._paths)
 
     def _rename(self, folder: Path, other: Path) -> None:
-        """Rename a volume that nothing uses. Data at the new place is deleted. Does nothing without a volume."""
-        with volume_lock:
-            check_no_foreign_disk(folder)
-            place, disk = folder.resolve(), disk_image_path(folder)
-            if not place.exists() and not disk.exists():
-                return
-            if folder.is_mount():
-                run_tool("umount", str(folder))
-            _drop(other)
-            if disk.exists():  # first its mount point: after a crash in between, the image is still found
-                if place.exists():
-                    place.rmdir()
-                remove_quietly(growing_marker(disk))
-                disk.rename(disk_image_path(other))
-            else:
-                place.rename(other.resolve())
-            sync_folder(other.resolve().parent)
-            clear_fill_marker(folder)
-            note_departure(folder, self._paths.disks)
+        _rename_volume(folder, other, self._paths)
+
+
+def empty_volume(folder: Path, former: str, paths: Paths) -> None:
+    """Make the files of a volume that nothing uses the former copy with this ID, in place of an earlier one. Raises
+    ConflictError, HostError, OSError."""
+    place = folder.resolve()
+    _rename_volume(folder, sibling_folder(folder, f"former-{former}"), paths)
+    if folder.is_relative_to(paths.volumes):  # a volume of the image is filled only if its folder is missing
+        make_folder(place, mode=0o755)
+
+
+def _rename_volume(folder: Path, other: Path, paths: Paths) -> None:
+    """Rename a volume that nothing uses. Data at the new place is deleted. Does nothing without a volume."""
+    with volume_lock:
+        check_no_foreign_disk(folder)
+        place, disk = folder.resolve(), disk_image_path(folder)
+        if not place.exists() and not disk.exists():
+            return
+        if folder.is_mount():
+            run_tool("umount", str(folder))
+        _drop(other)
+        if disk.exists():  # first its mount point: after a crash in between, the image is still found
+            if place.exists():
+                place.rmdir()
+            remove_quietly(growing_marker(disk))
+            disk.rename(disk_image_path(other))
+        else:
+            place.rename(other.resolve())
+        sync_folder(other.resolve().parent)
+        clear_fill_marker(folder)
+        note_departure(folder, paths.disks)
 
 
 @contextlib.asynccontextmanager
