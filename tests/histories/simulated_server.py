@@ -217,7 +217,7 @@ class Server:
             data=data.schedule.summary,
             standbys=data.standbys.list,
             changed_data=data.ways_back.summarize if data.ways_back else lambda _deployments, _name: "",
-            finders=[plans.find_unmounted, plans.unused.find_problems] if (plans := data.recovery_plans) else (),
+            finders=[plans.find_unmounted] if (plans := data.recovery_plans) else (),
         )
         self.problems = Problems(tables, cache, self.deployments, sources, clock)
         decisions = Decisions(self._store, tables, clock, CONFIG.rollout, CONFIG.store)

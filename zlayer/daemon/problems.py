@@ -38,7 +38,6 @@ def build_problems(
         finders=[
             *([data.listings.find_forks] if data.listings else ()),
             *([data.recovery_plans.find_unmounted] if data.recovery_plans else ()),
-            *([data.recovery_plans.unused.find_problems] if data.recovery_plans else ()),
             *([repos.find_problems] if repos else ()),
             partial(_find_ending_access, tables, cache, node.clock),
             *([partial(find_image_problems, tables, cache, data.uploads, node.clock)] if data.uploads else ()),

@@ -102,18 +102,18 @@ def test_each_folder_is_filled_or_its_backup_is_named(recovery: Recovery) -> Non
     recovery.shell(f"cd {srv} && mkdir copied && touch clone/.gitkeep && echo newer >copied/a")
 
     assert f"bind mount {srv}/copied has files already" in recovery.restore_state()
-    printed = recovery.restore_all()
+    printed = recovery.restore_all(code=1)
     assert f"plan: bind mount {srv}/copied keeps its files" in printed
     found = {name: recovery.shell(f"cd {folder}; cat a 2026/b; true") for name, folder in folders.items()}
     assert found == {"disk": "1\n2", "clone": "1\n2", "data": "1\n2", "copied": "newer"}
-    assert node.try_get("/") == 200
+    assert not node.replicas("shop/web")
 
-    assert f"zlayer {' '.join(read_advice(printed)[:-1])}" in node.zlayer("status", check=False).stdout
     recovery.shell(f"echo new | tee {folders['data']}/a {folders['disk']}/a")
     restored = node.zlayer(*read_advice(printed), timeout_s=300)
     assert recovery.shell(f"cat {folders['data']}/a {folders['disk']}/a") == "new\nnew"
     assert re.search("only what the recovery had skipped: .*volume shop/data", restored.stdout)
     assert recovery.shell(f"cd {srv}/copied; cat a 2026/b .zlayer-former-*/a") == "1\n2\nnewer"
+    assert node.try_get("/") == 200
     assert "warning" not in recovery.restore_all()
 
 

@@ -44,7 +44,7 @@ from histories.recovery.story import (
 from histories.rules import ViolationError
 from histories.simulated import Crashes
 from histories.simulated_nodes import Folder
-from histories.simulated_server import DATA, SERVER
+from histories.simulated_server import DATA, SERVER, CommandFailedError
 from histories.virtual_time import VirtualLoop
 from zlayer.data import repository_password
 from zlayer.errors import ConflictError, SealError, ZlayerError
@@ -246,9 +246,15 @@ async def _recover(loss: Loss, buckets: Buckets, folder: Path, chance: random.Ra
         require(loss.branch and f"--at {loss.branch}" in advice, str(exc))
         await site.restore_state(loss.address, loss.key, loss.branch)
     await site.start()
-    await asyncio.sleep(chance.choice((0.0, 2 * CATCH_UP_S)))  # in which the new server backs up the copied files
+    await asyncio.sleep(chance.choice((0.0, 2 * CATCH_UP_S)))  # in which a service would start on the copied files
     was_on_worker = site.control.data.volumes.node_of(DATA) != SERVER
-    kept = list_kept(printed := await restore_all(site))
+    try:
+        printed, has_failed = await restore_all(site), False
+    except CommandFailedError as exc:
+        printed, has_failed = str(exc), True
+    kept = list_kept(printed)
+    require(has_failed == bool(kept), f"10: the exit code does not say whether a service waits: {printed}")
+    require(DATA not in kept or await site.read_service() is None, "10: the database serves the copied files")
     copied = {key for key in states if states[key] == COPIED}
     if was_on_worker and DATA in copied:  # the files are a former copy
         require("node-1 has other data of volume shop/data" in printed, f"10: it does not name the files: {printed}")

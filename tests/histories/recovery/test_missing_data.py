@@ -144,8 +144,9 @@ def test_an_outdated_mark_never_lets_a_recovery_replace_files() -> None:
     async def steps(story: Story) -> None:
         site = await lose_server(story)
         site.machine.folders[DATA, ""] = Folder(rows={7}, system_id=1)
-        await site.control.call("restore_data", "shop", "db", DataRestoreRequest(is_beside=False))  # as 0.5.0 does
-        assert (await read_rows(site), list_marked(site)) == ({7}, set())
+        with pytest.raises(ConflictError, match="has other files"):
+            await site.control.call("restore_data", "shop", "db", DataRestoreRequest(is_beside=False))
+        assert (site.machine.folders[DATA, ""].rows, list_marked(site)) == ({7}, {DATA})
 
     play(steps)
 

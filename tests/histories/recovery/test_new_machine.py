@@ -2,17 +2,15 @@
 
 import asyncio
 import re
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from histories.recovery.apps import WHOLE_APP, read_files, read_spec
-from histories.recovery.disks import COPIED, COPIED_ROW, WITHOUT_DATA, prepare_folder
+from histories.recovery.disks import COPIED, WITHOUT_DATA, prepare_folder
 from histories.recovery.hurry import PAUSE_S
 from histories.recovery.invariants import make_history, simulate
 from histories.recovery.machine import FILES
-from histories.recovery.plans import list_kept
 from histories.recovery.site import Site
 from histories.recovery.story import CATCH_UP_S, Story, read_rows, restore_all
 from histories.recovery.test_missing_data import deploy, list_marked, lose_server
@@ -50,25 +48,9 @@ def test_a_folder_without_data_is_filled(state: str) -> None:
     play(steps, app=WHOLE_APP)
 
 
-def test_the_seeds_find_an_existing_folder_that_counts_as_data(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zlayer.data.state.machine_folders.has_files", Path.exists)
-    assert simulate(make_history(2))[0]
-
-
-@pytest.mark.parametrize("is_copied_later", [False, True])
-def test_copied_files_stay_and_the_advice_restores_the_backup_from_before(is_copied_later: bool) -> None:
-    async def steps(story: Story) -> None:
-        site = await recover_state(story, {} if is_copied_later else {UPLOADS: COPIED})
-        if is_copied_later:
-            prepare_folder(site.machine, UPLOADS, COPIED)
-        await restore_all(site)
-        await site.control.run("backup create shop/uploads")  # of the copied files
-        kept = list_kept(await restore_all(site))
-        assert (kept.keys(), read_files(site)[UPLOADS]) == ({UPLOADS}, {COPIED_ROW})
-        await site.control.run(kept[UPLOADS])
-        assert (read_files(site), list_kept(await restore_all(site))) == (story.saved_files, {})
-
-    play(steps, app=("uploads",))
+def test_the_seeds_find_a_service_that_starts_on_unknown_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.data.state.folders_core.FolderFacts.is_prepared", False)
+    assert simulate(make_history(3))[0]
 
 
 def test_a_restore_that_would_deviate_from_the_plan_is_refused() -> None:
@@ -77,7 +59,7 @@ def test_a_restore_that_would_deviate_from_the_plan_is_refused() -> None:
         plan = await call_route(site.control.deps, "POST", "/api/v1/recovery-plan")
         planned = {volume.name: volume.backup for step in plan.steps for volume in step.volumes}
         prepare_folder(site.machine, UPLOADS, COPIED)
-        with pytest.raises(ConflictError, match="has got files since the plan"):
+        with pytest.raises(ConflictError, match="has other files than backup"):
             await site.control.call(
                 "restore_data", "shop", "uploads", DataRestoreRequest(is_beside=False, planned=planned)
             )

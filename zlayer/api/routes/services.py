@@ -113,17 +113,13 @@ class ServiceRoutes(Controller):
         """Start a stopped service with its former number of replicas. A service that has replicas is not changed.
 
         Data that the service's volumes lack is given up, and named in `warnings`. If a backup or a copy has that data,
-        the answer is 409 `loss-not-confirmed`, unless `accepts_losses` is set. If they lack none, `accepts_losses`
-        gives up the backups that a recovery has left unused, also those of a job.
+        the answer is 409 `loss-not-confirmed`, unless `accepts_losses` is set. The same holds for files that a
+        recovery has found in place of that data; they stay.
         """
         warnings: tuple[str, ...] = ()
-        given_up: tuple[str, ...] = ()
         if (plans := deps.data.recovery_plans) is not None:
             warnings = await plans.check_start(deployment, service, accepts_losses=accepts_losses)
-            if accepts_losses and not warnings:
-                warnings = given_up = await plans.unused.give_up(deployment, service)
-        if not given_up or deps.deployments.service(deployment, service).rtype == "service":
-            await deps.admission.start(deployment, service)
+        await deps.admission.start(deployment, service)
         details = deps.deployments.service(deployment, service)
         log_write(request, "start", details.deployment, service=service, replicas=details.desired_replicas)
         return msgspec.structs.replace(details, warnings=warnings)

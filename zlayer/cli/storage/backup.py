@@ -384,8 +384,7 @@ def _restore(
     for name in restored.services_without_data:
         click.echo(_missing_volumes_text(name, stopped=stopped))
     for name in restored.with_other_files:
-        text = f"{name} has files already, and keeps them. Once the node runs, this names its backup"
-        click.echo(printable(f"warning: {text}: zlayer restore --all"), err=True)
+        click.echo(printable(f"{name} has files already. You choose between them and the backup: zlayer restore --all"))
     for line in _steps_on_other_nodes(restored.servers, restored.workers):
         click.echo(line)
     if restored.doubt:

@@ -291,7 +291,7 @@ def _find_obstacle(progress: DeploymentProgress, service: str) -> _Obstacle | No
     advice = advise_room(progress.services, service)
     for condition in details.conditions if advice else ():
         cause = without_advice(cause, condition.fix)
-    return _Obstacle(cause, advice, is_final=is_held_job(details))
+    return _Obstacle(cause, advice, is_final=is_held_job(details) or waits_for_data(details.scale))
 
 
 def _why_not_ready(service: ServiceDetails) -> str:

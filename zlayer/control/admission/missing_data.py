@@ -1,15 +1,13 @@
 """The writes that mark a volume's data as missing, and that end the mark. Callers add them to their transactions."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Set
 
 import msgspec
 
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import ScaleRecord
-from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.missing_data_core import (
     advise_restore,
     describe_mount,
@@ -18,9 +16,8 @@ from zlayer.model.storage.missing_data_core import (
     waiting_scale,
     waits_for_data,
 )
-from zlayer.model.storage.unused_backups import Skip, UnusedRecord, add_skip
 from zlayer.model.storage.volumes import FoundRecord, MissingMark, VolumeKey, VolumeRecord
-from zlayer.store import CLUSTER, Compare, Operation, Tables, WatchCache, service_key
+from zlayer.store import Compare, Operation, Tables, WatchCache, service_key
 
 START = "zlayer start"  # the reason that a started service records
 
@@ -28,6 +25,12 @@ START = "zlayer start"  # the reason that a started service records
 def list_missing(cache: WatchCache, tables: Tables, deployment: str) -> Mapping[VolumeKey, MissingMark]:
     """Return the deployment's volumes and bind mounts whose data is missing."""
     return index_missing(cache, tables).get(deployment.lower(), {})
+
+
+def list_occupied(cache: WatchCache, tables: Tables, deployment: str) -> Set[VolumeKey]:
+    """Return those of `list_missing` that have other files."""
+    found = {key: cache.find(tables.volume_found, *key).value for key in list_missing(cache, tables, deployment)}
+    return {key for key, record in found.items() if record is not None and record.has_files}
 
 
 def index_missing(cache: WatchCache, tables: Tables) -> Mapping[str, Mapping[VolumeKey, MissingMark]]:
@@ -73,7 +76,18 @@ class MissingWrites:
             self.writes.append(self._tables.volumes.op_put(key, marked))
 
     def unmark(self, key: VolumeKey) -> None:
-        """End a volume's mark. The record of a bind mount is deleted unless it binds the service to a node."""
+        """End a volume's mark, because it has got its data, or an operator has given that up."""
+        self._end_mark(key)
+        self.forget_found(key)
+
+    def accept_files(self, key: VolumeKey) -> None:
+        """End the mark of a volume that has got files by other means than its own restore."""
+        if key in list_missing(self._cache, self._tables, self._deployment):
+            self._end_mark(key)
+            self.writes.append(self._tables.volume_found.op_put(key, FoundRecord(at=self._now)))
+
+    def _end_mark(self, key: VolumeKey) -> None:
+        """The record of a bind mount is deleted unless it binds the service to a node."""
         volumes = self._tables.volumes
         stored = self._cache.find(volumes, *key)
         if stored.value is None or stored.value.missing is None:
@@ -85,32 +99,14 @@ class MissingWrites:
             self.writes.append(volumes.op_put(key, msgspec.structs.replace(stored.value, missing=None)))
 
     def note_found(self, key: VolumeKey) -> None:
-        """Record that a marked volume has got files by other means than a restore."""
-        if key in list_missing(self._cache, self._tables, self._deployment):
+        """Record that a marked volume has other files. It keeps its mark."""
+        if key not in list_occupied(self._cache, self._tables, self._deployment):
             self.writes.append(self._tables.volume_found.op_put(key, FoundRecord(at=self._now)))
-            unused = self._tables.unused_backups
-            record = add_skip(self._cache.find(unused, *key).value, self._read_lineage(), self._now)
-            self.writes.append(unused.op_put(key, record))
 
     def forget_found(self, key: VolumeKey) -> None:
-        """Record that a restore has filled the volume."""
+        """Record that the volume has no files of unknown origin."""
         if self._cache.find(self._tables.volume_found, *key).value is not None:
             self.writes.append(self._tables.volume_found.op_delete(key))
-
-    def settle_unused(self, key: VolumeKey, restored: DataBackup | None) -> None:
-        """Forget the recoveries that are later than the `restored` data. None: all, because their data is given up."""
-        unused, lineage = self._tables.unused_backups, self._read_lineage()
-        stored = self._cache.find(unused, *key)
-        if stored.value is None:
-            return
-        skips: tuple[Skip, ...] = ()
-        if restored is not None:
-            skips = tuple(skip for skip in stored.value.skips if not skip.follows(restored, restored.made_at, lineage))
-        self.guards.append(unused.compare(stored))
-        if not skips:
-            self.writes.append(unused.op_delete(key))
-        elif skips != stored.value.skips:
-            self.writes.append(unused.op_put(key, UnusedRecord(skips=skips)))
 
     def list_waiting(self, key: VolumeKey) -> list[str]:
         """Return DEPLOYMENT/SERVICE of the services that mount a volume, and are stopped until they have their data."""
@@ -150,9 +146,6 @@ class MissingWrites:
     async def commit(self) -> bool:
         """Write a transaction that has nothing else. Return False if another writer was first. Raises StoreError."""
         return not self.writes or bool(await self._cache.write(self._tables, self.guards, self.writes))
-
-    def _read_lineage(self) -> Lineage:
-        return self._cache.find(self._tables.lineage, CLUSTER).value or Lineage()
 
     def _read_scale(self, service: Service) -> ScaleRecord | None:
         return self._cache.find(self._tables.scale, *service_key(self._deployment, service.name)).value

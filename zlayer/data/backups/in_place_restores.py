@@ -205,9 +205,9 @@ class InPlaceRestore:
             stopped_s = await self._switch(exchanges, copy, started_at)
         except DataBackupError as exc:
             if exc.outcome == NOT_RUNNING:  # the service has the data all the same
-                await self._settle_unused(exchanges)
+                await parts.missing.accept_inner(folders.filled)
             raise
-        await self._settle_unused(exchanges)
+        await parts.missing.accept_inner(folders.filled)
         for key, failure in folders.failures.items():
             raise DataBackupError(
                 f"{self._name} has the data of {backup.id}, except in the host folder {folder_path(key)}",
@@ -255,11 +255,6 @@ class InPlaceRestore:
         if not (job and present and later and later.is_way_back):
             return True
         return is_same_image(job.image, present.image)
-
-    async def _settle_unused(self, exchanges: Sequence[ExchangedVolume]) -> None:
-        if self._is_of_volumes:
-            restored = [*(one.volume for one in exchanges), *self._folders.filled]
-            await self._parts.missing.settle_unused(self._deployment, restored, self._backup)
 
     async def _start_unchanged(self) -> DataRestored:
         """Start a service that waits for its data, and whose folders have got files meanwhile, as by the restore of
@@ -396,8 +391,7 @@ class InPlaceRestore:
                 bound |= self._folder_ends.keys()  # on any other node, the service would start with empty folders
             await self._folders.fill(f"{FORMER_FILES}{copy.rpartition('-')[2]}", bound)
             done = self._folder_ends.keys() - self._folders.failures.keys() - self._forbidden
-            with_files = done.difference(self._folders.fillable)
-            await parts.missing.unmark(self._deployment, done - with_files, kept=with_files)
+            await parts.missing.unmark(self._deployment, done.intersection(self._folders.fillable))
 
         async def prepare() -> None:
             # The dump of an earlier release has no files: those beside the database stay as they are

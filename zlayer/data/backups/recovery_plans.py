@@ -22,10 +22,15 @@ from zlayer.data.backups.recovery_plan_core import (
     locate_unmounted,
     plan_recovery,
 )
-from zlayer.data.backups.recovery_steps_core import explain_steps, list_kept, list_restored_folders, separate_shared
-from zlayer.data.backups.restore_actions_core import DataFacts
+from zlayer.data.backups.recovery_steps_core import (
+    explain_steps,
+    list_kept,
+    list_restored_folders,
+    separate_shared,
+    without_occupied,
+)
+from zlayer.data.backups.restore_actions_core import DataFacts, advise_choice
 from zlayer.data.backups.restore_choice_core import advise_offer
-from zlayer.data.backups.unused_backups import UnusedBackups
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import LossNotConfirmedError, StoreError, ZlayerError
@@ -62,7 +67,6 @@ class RecoveryPlans:
         self._backups, self._later_backups, self._continuous = backups, later_backups, continuous
         self._facts = restores.facts
         self._recoveries = recoveries
-        self.unused = UnusedBackups(tables, cache, restores.facts, restores.missing)
 
     async def plan(self, is_visible: Callable[[str], bool]) -> RecoveryPlan:
         """Return the plan for the visible deployments. Reads the targets of those that lack data."""
@@ -86,7 +90,7 @@ class RecoveryPlans:
             facts, own_steps = await self._plan_deployment(spec, is_read=is_read)
             kept += list_kept(facts)
             for own_step in own_steps:
-                step, shared = separate_shared(own_step, facts, filled)
+                step, shared = separate_shared(without_occupied(own_step, facts), facts, filled)
                 steps.append(step)
                 kept += shared
                 for key in list_restored_folders(step, facts):
@@ -118,17 +122,21 @@ class RecoveryPlans:
         if not (keys := select_mounted(spec, {*list_missing(cache, tables, deployment), *unknown})):
             return ()
         is_read = not treatment_of(deployed.spec).is_recovered or await self._read_targets(deployment)
-        name, offers = f"{deployed.spec.name}/{service}", self._read_offers(deployed.spec)
-        volumes = [choose_source(deployed.spec.name, self._describe_volume(key), offers) for key in keys]
-        places = {one.name: _describe_place(one, is_read=is_read) for one in volumes}
-        if not accepts_losses and (not is_read or any(volume.origin for volume in volumes)):
-            command = next((volume.command for volume in volumes if volume.command), RESTORE_ALL)
+        name, facts = f"{deployed.spec.name}/{service}", self._facts.read(deployed.spec.name)
+        volumes = {key: choose_source(deployed.spec.name, self._describe_volume(key), facts.offers) for key in keys}
+        if is_read:  # files of which there is no other version are the data
+            volumes = {key: one for key, one in volumes.items() if one.origin or key not in facts.occupied}
+        places = {key: _describe_place(one, is_read=is_read) for key, one in volumes.items()}
+        if not accepts_losses and (not is_read or any(volume.origin for volume in volumes.values())):
+            command = next((volume.command for volume in volumes.values() if volume.command), RESTORE_ALL)
+            choices = (advise_choice(facts, service, key) for key in keys if key in facts.undecided)
+            states = {key: "has other files" if key in facts.occupied else "is empty" for key in places}
             raise LossNotConfirmedError(
                 f"{name} would start without its data",
-                why="; ".join(f"{volume} is empty, and {place}" for volume, place in places.items()),
-                fix=f"{command}; to start without that data: zlayer start {name} --yes",
+                why="; ".join(f"{describe_mount(key)} {states[key]}, and {place}" for key, place in places.items()),
+                fix=next(choices, f"{command}; to start without that data: zlayer start {name} --yes"),
             )
-        return tuple(f"{name} starts without the data of {volume}: {place}" for volume, place in places.items())
+        return tuple(f"{name} starts without the data of {volumes[key].name}: {place}" for key, place in places.items())
 
     async def name_backup(self, key: VolumeKey) -> str:
         """Return the backup that has a volume's data, and the command that restores it; empty: there is none. During a
@@ -190,18 +198,13 @@ class RecoveryPlans:
 
     def _list_affected(self, is_visible: Callable[[str], bool]) -> Iterator[Deployment]:
         """Yield the deployments that lack data, or in whose folders a recovery has found files."""
-        found = (*self._cache.snapshot(self._tables.volume_found), *self._cache.snapshot(self._tables.unused_backups))
-        with_found = {key[0] for key in found}
+        with_found = {key[0] for key in self._cache.snapshot(self._tables.volume_found)}
         for _, stored in sorted(self._cache.snapshot(self._tables.deployments).items()):
             spec = stored.value.spec
             if stored.value.deleting or not treatment_of(spec).is_lasting or not is_visible(spec.name):
                 continue
-            if self._plan_steps(spec, {}) or (spec.key in with_found and self._has_found(spec)):
+            if self._plan_steps(spec, {}) or (spec.key in with_found and self._facts.read(spec.name).found):
                 yield spec
-
-    def _has_found(self, spec: Deployment) -> bool:
-        facts = self._facts.read(spec.name)
-        return bool(facts.found or facts.unused_backups)
 
     async def _plan_deployment(self, spec: Deployment, *, is_read: bool) -> tuple[DataFacts, Sequence[RecoveryStep]]:
         """Return the facts as the first restore will find them, and the steps. `is_read`: all targets were."""

@@ -5,14 +5,14 @@ from pathlib import PurePosixPath
 
 import msgspec
 
-from zlayer.data.backups.recovery_plan_core import Offer, describe_offer, list_parts, list_written
+from zlayer.data.backups.recovery_core import Holdings, Source, stored_part
+from zlayer.data.backups.recovery_plan_core import Offer, choose_offers, describe_offer, list_parts, list_written
 from zlayer.data.backups.restore_actions_core import RECOVER, DataFacts, plan_restore
 from zlayer.data.backups.restore_choice_core import advise_replacing, describe_replaced
-from zlayer.data.backups.unused_core import choose_earlier
+from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, has_more_than, select_mounted
 from zlayer.model.storage.recovery_plans import KeptVolume, RecoveryStep
-from zlayer.model.storage.unused_backups import Skip
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey
 
 KEEPS_FILES = "keeps its files"
@@ -30,7 +30,7 @@ def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[R
         filled = {mount for fill in actions.fills for mount in fill.mounts}
         waiting = facts.waiting
         if actions.refusal is None or needs_no_backup:
-            filled.update(key[1] for key in select_mounted(spec, facts.missing))
+            filled.update(key[1] for key in select_mounted(spec, facts.missing - facts.undecided.keys()))
             waiting = waiting - {step.service}
             yield step
         else:
@@ -39,24 +39,22 @@ def explain_steps(steps: Sequence[RecoveryStep], facts: DataFacts) -> Iterator[R
         facts = msgspec.structs.replace(facts, missing=missing, waiting=waiting)
 
 
+def without_occupied(step: RecoveryStep, facts: DataFacts) -> RecoveryStep:
+    """Take the volumes that have other files out of a step: no recovery fills them."""
+    names = set(map(describe_mount, facts.occupied))
+    return msgspec.structs.replace(step, volumes=tuple(volume for volume in step.volumes if volume.name not in names))
+
+
 def list_kept(facts: DataFacts) -> Iterator[KeptVolume]:
     """Yield the mounts that keep what a recovery has found in them, although a backup has data of them."""
-    if not facts.holdings:
-        return
-    holdings = facts.holdings.values()
-    writer = next(iter(holdings)).lineage.writer
-    named: set[tuple[VolumeKey, str]] = set()
+    for key, offer in facts.undecided.items():
+        kept = _describe_kept(facts, key, offer, KEEPS_FILES)
+        starts = ", ".join(f"zlayer start {name} --yes" for name in kept.services)
+        yield msgspec.structs.replace(kept, note=f"{kept.note}. To keep them: {starts}") if starts else kept
     for key, found in sorted(facts.found.items()):
-        offer = choose_earlier(key, Skip(at=found.at, writer=writer), holdings)
-        if offer is not None and (found.has_files or _has_files(offer, key, found)):
-            named.add((key, describe_offer(facts.deployment, offer)))
-            yield _describe_kept(facts, key, offer, KEEPS_FILES if found.has_files else "stays empty")
-    for key, skip, offer in facts.unused_backups:
-        is_planned = key in facts.missing and facts.offers.get(key[1]) == offer
-        if not is_planned and (key, describe_offer(facts.deployment, offer)) not in named:
-            named.add((key, describe_offer(facts.deployment, offer)))
-            state = KEEPS_FILES if skip.writer == writer else "had other files at an earlier recovery"
-            yield _describe_kept(facts, key, offer, state)
+        earlier = choose_offers(_select_before(one, found.at) for one in facts.holdings.values()).get(key[1])
+        if earlier is not None and earlier.may_have(key) and (found.has_files or _has_files(earlier, key, found)):
+            yield _describe_kept(facts, key, earlier, KEEPS_FILES if found.has_files else "stays empty")
 
 
 def separate_shared(
@@ -79,6 +77,20 @@ def list_restored_folders(step: RecoveryStep, facts: DataFacts) -> Sequence[Volu
     """Return the bind mounts that the step fills from a backup."""
     names = {volume.name for volume in step.volumes if volume.source == "backup"}
     return sorted(key for key in facts.missing if is_host_folder(key) and describe_mount(key) in names)
+
+
+def _select_before(holdings: Holdings, recovered_at: float) -> Holdings:
+    """Return the backups from before the last recovery. Later ones have the files that it has found."""
+    lineage = holdings.lineage
+
+    def is_earlier(source: Source) -> bool:
+        began_at = source.made_at if isinstance(source, DataBackup) else source.span.since
+        stored = stored_part(source)
+        is_of_ancestor = stored.stamp is not None and lineage.depth_of(stored) < len(lineage.writers) - 1
+        return began_at < recovered_at or is_of_ancestor
+
+    leftovers = [backup for backup in holdings.leftovers if is_earlier(backup)]
+    return msgspec.structs.replace(holdings.only(filter(is_earlier, holdings.sources)), leftovers=leftovers)
 
 
 def _has_files(offer: Offer, key: VolumeKey, found: FoundRecord) -> bool:

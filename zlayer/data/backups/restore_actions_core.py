@@ -20,15 +20,14 @@ from zlayer.data.backups.recovery_plan_core import (
     name_mount,
 )
 from zlayer.data.backups.restore_choice_core import advise_replacing, choose_by_volume, describe_replaced
-from zlayer.data.backups.unused_core import UnusedBackup, find_unused
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import DataBackup, DataRestoreRequest
 from zlayer.model.storage.host_folders import SLASH, is_host_folder
 from zlayer.model.storage.missing_data_core import describe_mount, select_mounted
 from zlayer.model.storage.recovery_plans import RestoreChoice
-from zlayer.model.storage.unused_backups import UnusedRecord
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey, has_replica
+from zlayer.model.storage.written_data import find_database_mount
 
 RECOVER = DataRestoreRequest(is_beside=False)  # what `zlayer restore --all` asks for each service
 
@@ -43,7 +42,7 @@ class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     recorded: Set[VolumeKey]  # the volumes that exist
     missing: Set[VolumeKey]  # those that are marked
     found: Mapping[VolumeKey, FoundRecord] = {}  # those without a mark that the recovery has left as they were
-    unused: Mapping[VolumeKey, UnusedRecord] = {}  # those that had other files at this or an earlier recovery
+    occupied: Set[VolumeKey] = frozenset()  # those with a mark that have other files
     emptied: Set[VolumeKey] = frozenset()  # those of `select_intact` that have no files
 
     @cached_property
@@ -52,9 +51,10 @@ class DataFacts(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return choose_offers(self.holdings.values())
 
     @cached_property
-    def unused_backups(self) -> Sequence[UnusedBackup]:
-        """The backups that recoveries have left unused; for each mount the oldest first."""
-        return list(find_unused(self.unused, self.holdings.values()))
+    def undecided(self) -> Mapping[VolumeKey, Offer]:
+        """The volumes whose files an operator must keep or replace, each with its backup."""
+        offers = ((key, self.offers.get(key[1])) for key in sorted(self.occupied & self.missing))
+        return {key: offer for key, offer in offers if offer is not None and offer.may_have(key)}
 
     @cached_property
     def missing_mounts(self) -> Set[str]:
@@ -78,7 +78,7 @@ class RestoreActions(NamedTuple):
     only_starts: bool = False
     source: Source | None = None  # None: what the request names
     spared: Set[str] = frozenset()  # the mounts that `source` must leave alone
-    unskipped: Set[str] = frozenset()  # the same for an unused backup, which fills only what a recovery has skipped
+    unskipped: Set[str] = frozenset()  # the same for the backup of `undecided` volumes, which fills only missing ones
 
 
 def is_open(request: DataRestoreRequest) -> bool:
@@ -90,13 +90,15 @@ def plan_restore(facts: DataFacts, service: str, request: DataRestoreRequest) ->
     """Return the actions for a request. `facts.holdings` must have the service."""
     own = facts.holdings[service]
     if service not in facts.waiting or own.spec is None:
-        if is_open(request):
-            return _plan_for_running(facts, service, request)
-        return RestoreActions(unskipped=_select_unskipped(facts, service, request))
+        return _plan_for_running(facts, service, request) if is_open(request) else RestoreActions()
     if request.is_beside or request.replica:
         return RestoreActions(source=choose_own_source(own) if is_open(request) else None)
     if refusal := _find_deviation(facts, own.spec, request.planned):
         return RestoreActions(refusal=refusal)
+    if kept := _find_obstacle(facts, own.spec, request):
+        return RestoreActions(refusal=_refuse_undecided(facts, own.spec, kept))
+    unsaved = facts.occupied - facts.undecided.keys()  # no backup has other data of them
+    facts = msgspec.structs.replace(facts, missing=facts.missing - unsaved)
     actions = _plan_for_waiting(facts, own.spec, is_chosen=is_open(request))
     return actions._replace(unskipped=_select_unskipped(facts, service, request))
 
@@ -127,23 +129,50 @@ def list_unfilled(facts: DataFacts, spec: Service) -> Sequence[VolumeKey]:
         for key in select_mounted(spec, facts.missing)
         if (offer := facts.offers.get(key[1])) is not None
         # A moment or an old dump lists no volumes. The service's own restore has taken all that it has
-        if offer.names(key) or (offer.spec.name != spec.name and offer.may_have(key))
+        if offer.names(key) or (offer.spec.name != spec.name and offer.may_have(key)) or key in facts.undecided
     ]
 
 
+def advise_choice(facts: DataFacts, service: str, key: VolumeKey) -> str:
+    """Return the commands that replace and that keep the files of an `undecided` volume."""
+    replace = advise_replacing(facts.deployment, key, facts.undecided[key])
+    return f"to replace the files: {replace}; to keep them: zlayer start {facts.deployment}/{service} --yes"
+
+
+def describe_undecided(facts: DataFacts, key: VolumeKey) -> str:
+    """Return why the services of an `undecided` volume wait."""
+    return f"{describe_mount(key)} has other files than {describe_offer(facts.deployment, facts.undecided[key])}"
+
+
+def _refuse_undecided(facts: DataFacts, spec: Service, key: VolumeKey) -> ConflictError:
+    return ConflictError(
+        f"{facts.deployment}/{spec.name} was not restored: {describe_undecided(facts, key)}",
+        why=f"they may be newer, or only a part of the data. {describe_replaced(key)}",
+        fix=advise_choice(facts, spec.name, key),
+    )
+
+
+def _find_obstacle(facts: DataFacts, spec: Service, request: DataRestoreRequest) -> VolumeKey | None:
+    """Return an `undecided` volume that the request leaves alone, and without which it can restore nothing. The volumes
+    of a database only fit together."""
+    keys = select_mounted(spec, facts.undecided)
+    if not is_open(request):  # the operator has chosen the backup, but bind mounts need their own consent
+        keys = [key for key in keys if is_host_folder(key) and not request.overwrites_folders]
+        if keys and {key[1] for key in keys} >= list_written(spec).keys():
+            return keys[0]
+    mount = find_database_mount(spec)
+    storage = name_mount(mount) if mount is not None else ""
+    own = (key for key in keys if facts.undecided[key].is_database and facts.undecided[key].spec.name == spec.name)
+    return next((key for key in own if key[1] == storage or not storage or not is_host_folder(key)), None)
+
+
 def _select_unskipped(facts: DataFacts, service: str, request: DataRestoreRequest) -> Set[str]:
-    """If the request is the advice for a backup that a recovery has left unused, return the service's other mounts with
+    """If the request is the advice for an `undecided` volume, return the service's other mounts with
     data. They may have got a newer backup, or new files. A database's backup is only restored whole."""
     spec = facts.holdings[service].spec
-    skipped = {
-        key[1]
-        for key, _, offer in facts.unused_backups
-        if (offer.id, offer.spec.name) == (request.backup, service) and not offer.is_database
-        if is_host_folder(key) == request.overwrites_folders
-    }
-    if spec is None or request.is_beside or not skipped:
-        return set()
-    return list_written(spec).keys() - skipped - facts.missing_mounts
+    offers = (offer for offer in facts.undecided.values() if not offer.is_database)
+    is_advised = any((offer.id, offer.spec.name) == (request.backup, service) for offer in offers)
+    return list_written(spec).keys() - facts.missing_mounts if spec is not None and is_advised else set()
 
 
 def _plan_for_running(facts: DataFacts, service: str, request: DataRestoreRequest) -> RestoreActions:
@@ -174,9 +203,12 @@ def _plan_for_waiting(facts: DataFacts, spec: Service, *, is_chosen: bool) -> Re
             f"to replace all of them: zlayer restore {name}; to keep them: zlayer start {name}",
         )
 
+    undecided = select_mounted(spec, facts.undecided)
+    # Of a mount for each replica, a restore fills the empty volumes alone
+    left = {key[1] for key in facts.undecided} - {key[1] for key in facts.missing - facts.occupied}
     fills: list[Fill] = []
-    spared: set[str] = set()
-    for mount in (mount for mount in _list_mounts(spec) if mount not in whole):
+    spared = left.intersection(_list_mounts(spec)) - (set() if is_chosen else whole)
+    for mount in (mount for mount in _list_mounts(spec) if mount not in whole and mount not in left):
         offer, is_missing = facts.offers.get(mount), mount in facts.missing_mounts
         is_own = offer is not None and _is_own(offer, spec)
         if is_own and mount.startswith(SLASH):
@@ -188,7 +220,7 @@ def _plan_for_waiting(facts: DataFacts, spec: Service, *, is_chosen: bool) -> Re
             continue
         if isinstance(offer.source, DataBackup) and not offer.is_database:
             if all(fill.offer != offer for fill in fills):
-                same = {one for one in facts.missing_mounts - whole if facts.offers.get(one) == offer}
+                same = {one for one in facts.missing_mounts - whole - left if facts.offers.get(one) == offer}
                 fills.append(Fill(offer, offer.source, same))
         elif not is_database and offer.spec.name in facts.waiting:
             database = f"{facts.deployment}/{offer.spec.name}"
@@ -197,12 +229,15 @@ def _plan_for_waiting(facts: DataFacts, spec: Service, *, is_chosen: bool) -> Re
 
     if not is_chosen:
         return RestoreActions(fills=fills, spared=spared)
-    kept = {key[1] for key in facts.found} - facts.missing_mounts - whole
+    kept = {key[1] for key in (*facts.found, *facts.occupied)} - facts.missing_mounts - whole
     if _is_complete(facts, spec, own.keys(), spared | kept):
+        if undecided:
+            return RestoreActions(fills=fills, refusal=_refuse_undecided(facts, spec, undecided[0]))
         return RestoreActions(fills=fills, spared=spared, only_starts=True)
     source = _find_inherited(own) or choose_own_source(facts.holdings[spec.name])
     if source is None and not facts.listed[spec.name]:
-        return RestoreActions(fills=fills, refusal=_describe_unsaved(name, spec))
+        refusal = _refuse_undecided(facts, spec, undecided[0]) if undecided else _describe_unsaved(name, spec)
+        return RestoreActions(fills=fills, refusal=refusal)
     return RestoreActions(fills=fills, spared=spared, source=source)
 
 

@@ -5,13 +5,12 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.control.admission.missing_data import list_missing
+from zlayer.control.admission.missing_data import list_missing, list_occupied
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.recovery_core import Holdings
 from zlayer.data.backups.restore_actions_core import DataFacts
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.unused_backups import UnusedRecord
 from zlayer.model.storage.volumes import FoundRecord, VolumeKey
 from zlayer.store import Tables, WatchCache
 
@@ -44,22 +43,8 @@ class FactReader:
             recorded={key for key in cache.snapshot(tables.volumes) if key[0] == deployment.lower()},
             missing=set(missing),
             found={key: found for key, found in self._list_found(deployment).items() if key not in missing},
-            unused=self._list_unused(deployment),
+            occupied=list_occupied(cache, tables, deployment),
         )
-
-    def _list_unused(self, deployment: str) -> Mapping[VolumeKey, UnusedRecord]:
-        """Leave out the recoveries of volumes that were removed or emptied since."""
-        cache, tables = self._cache, self._tables
-        unused = {}
-        for key, stored in cache.snapshot(tables.unused_backups).items():
-            if key[0] != deployment.lower():
-                continue
-            if is_host_folder(key):
-                unused[key] = stored.value
-            elif (volume := cache.find(tables.volumes, *key).value) is not None:
-                began_at = volume.generation.origin / 1000
-                unused[key] = UnusedRecord(skips=tuple(skip for skip in stored.value.skips if began_at <= skip.at))
-        return unused
 
     def _list_found(self, deployment: str) -> Mapping[VolumeKey, FoundRecord]:
         """Leave out old records, and those of volumes that were removed or have moved since."""

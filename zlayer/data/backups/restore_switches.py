@@ -130,7 +130,7 @@ class RestoreSwitch(Switch[RestoreRecord]):
     async def _let_start(self) -> None:
         starts = self._parts.starts
         if self.record.is_former:  # the former data may be the empty volume of a new machine
-            await starts.missing.update(self._deployment)
+            await starts.missing.update(self._deployment, [one.volume for one in self.present()])
         else:
             await starts.missing.unmark(self._deployment, [one.volume for one in self.present()])
         if self._is_deployed() and self.present():

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from zlayer.control import Admission
 from zlayer.control.admission.missing_data import list_missing
-from zlayer.data.backups.restore_actions_core import list_unfilled
+from zlayer.data.backups.restore_actions_core import advise_choice, describe_undecided, list_unfilled
 from zlayer.data.backups.restore_facts import FactReader
 from zlayer.data.volumes.lost_data import MissingData, is_waiting
 from zlayer.errors import DataBackupError
@@ -45,6 +45,10 @@ class RestoredStarts:
         """Raise DataBackupError if `start` has left the service stopped."""
         if unfilled := self._list_unfilled(deployment, service):
             name = f"{deployment}/{service}"
+            facts = self._facts.read(deployment, service=service)
+            for key in (key for key in unfilled if key in facts.undecided):
+                why = describe_undecided(facts, key)
+                raise not_running_error(name, backup or "its backup", why, advise_choice(facts, service, key))
             why = f"{describe_mount(unfilled[0])} still lacks its data"
             raise not_running_error(name, backup or "its backup", why, advise_restore(name))
 

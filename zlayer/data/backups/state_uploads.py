@@ -81,7 +81,6 @@ class StateUploads:
             tables.volumes,
             tables.lineage,
             tables.state_delays,
-            tables.unused_backups,
         )
         self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next four
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
@@ -218,10 +217,9 @@ class StateUploads:
 
     def _list_urgent(self) -> object:
         """Return what must reach the targets at once. A recovery must not bring back a revoked credential or a
-        replaced secret, or forget a backup that an earlier recovery has left unused."""
+        replaced secret."""
         access = [set(self._cache.snapshot(table, partial=True)) for table in self._access]
-        unused = {key: stored.value for key, stored in self._cache.snapshot(self._tables.unused_backups).items()}
-        return self._list_homes(), access, unused, self._list_rolled_out()
+        return self._list_homes(), access, self._list_rolled_out()
 
     def _list_rolled_out(self) -> object:
         """Return the newest revision of each app whose rollout has finished."""

@@ -29,10 +29,8 @@ from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
-from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.missing_data_core import describe_mount, list_folder_keys, select_mounted, waiting_scale
 from zlayer.model.storage.roles import treatment_of
-from zlayer.model.storage.unused_backups import add_skip
 from zlayer.model.storage.volumes import (
     STATE_RESTORED,
     FoundRecord,
@@ -97,6 +95,9 @@ async def adapt_state(
         if is_foreign:
             missing.update(key for key in folders if not is_host_folder(key))
             missing.update(key for service in foreign for key in binds[service])
+        found = await _select_found(tables, node, binds, folders.keys() - missing)
+        prepared = await _select_prepared(tables, {key: folders[key] for key in found})
+        missing.update(prepared)
         affected = await _services_without_volumes(tables, services, node, missing)
         apart = await _name_apart(tables, services, node, affected)
         foreign_names = tuple("/".join(key) for key in foreign if key in affected)
@@ -114,12 +115,9 @@ async def adapt_state(
         )
         if is_foreign:
             await _write(store, await _put_aside(tables, node, volumes, now), limits.batch_operations)
-        found = await _select_found(tables, node, binds, folders.keys() - missing)
         await _write(
             store, await _note_found(tables, {key: folders[key] for key in found}, now), limits.batch_operations
         )
-        prepared = [key for key in found if folders[key].is_prepared]
-        await _write(store, await _note_unused(tables, prepared, lineage, now), limits.batch_operations)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         repos = [tables.repos.op_put(one.key, after_recovery(one.value, now)) for one in await tables.repos.all()]
@@ -293,6 +291,12 @@ async def _select_found(
     return sorted(key for key in present if key in local or (key[0] in deployments and not is_host_folder(key)))
 
 
+async def _select_prepared(tables: Tables, found: Mapping[VolumeKey, FolderFacts]) -> Sequence[VolumeKey]:
+    """Return the folders with files of unknown origin, for which a backup may have other data."""
+    recovered = {one.key[0] for one in await tables.deployments.all() if treatment_of(one.value.spec).is_recovered}
+    return [key for key, folder in found.items() if folder.is_prepared and key[0] in recovered]
+
+
 async def _note_found(tables: Tables, folders: Mapping[VolumeKey, FolderFacts], now: float) -> list[Operation]:
     """Replace the records of an earlier recovery."""
     earlier = {record.key for record in await tables.volume_found.all()}
@@ -301,12 +305,6 @@ async def _note_found(tables: Tables, folders: Mapping[VolumeKey, FolderFacts], 
         record = FoundRecord(at=now, has_files=folder.has_files, placeholder_bytes=folder.placeholder_bytes)
         writes.append(tables.volume_found.op_put(key, record))
     return writes
-
-
-async def _note_unused(tables: Tables, keys: Sequence[VolumeKey], lineage: Lineage, now: float) -> list[Operation]:
-    """Add this recovery to the records of the folders that it passes over."""
-    unused = tables.unused_backups
-    return [unused.op_put(key, add_skip((await unused.get(*key)).value, lineage, now)) for key in keys]
 
 
 async def _mark_missing(

@@ -2,15 +2,18 @@
 
 Servers before 0.6.0 store a wait without a mark, and start a service without ending its mark. An operator may also copy
 files into a volume by hand. So a mark is compared with its volume before anything is restored or refused.
+
+Files alone end no mark if a backup may have the data: they may be a part of it, or what a setup script has left.
 """
 
 import logging
 from collections.abc import Callable, Collection, Iterable, Set
+from pathlib import PurePosixPath
 
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.control.admission.missing_data import MissingWrites, index_missing, list_missing
+from zlayer.control.admission.missing_data import MissingWrites, index_missing, list_missing, list_occupied
 from zlayer.control.changes import MAX_TRIES, conflict_error
 from zlayer.data.node_calls import measure_volume
 from zlayer.errors import StoreError, ZlayerError
@@ -20,8 +23,7 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.ids import NodeId
 from zlayer.model.records import ScaleRecord
-from zlayer.model.storage.data import DataBackup
-from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.missing_data_core import (
     is_unconverted,
     list_folder_keys,
@@ -29,6 +31,7 @@ from zlayer.model.storage.missing_data_core import (
     select_waiting,
     waits_for_data,
 )
+from zlayer.model.storage.roles import treatment_of
 from zlayer.model.storage.volumes import STATE_RESTORED, VolumeKey, is_image_volume
 from zlayer.store import CLUSTER, Tables, WatchCache, find_operation, replica_views, service_key
 
@@ -73,45 +76,39 @@ class MissingData:
         await self._clock.sleep(PAUSE_S)
         await self._changed.wait(RETRY_S if self._list_inconsistent() else None)
 
-    async def unmark(self, deployment: str, keys: Collection[VolumeKey], kept: Collection[VolumeKey] = ()) -> None:
-        """End the marks of volumes that have got their data, or have `kept` their files. Their services stay stopped:
-        `zlayer restore --all` of 0.5.0 would replace the data of a service that has stopped waiting before its turn."""
+    async def unmark(self, deployment: str, keys: Collection[VolumeKey]) -> None:
+        """End the marks of volumes that have got their data. Their services stay stopped: `zlayer restore --all` of
+        0.5.0 would replace the data of a service that has stopped waiting before its turn."""
         for _ in range(MAX_TRIES):
             changes = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
             for key in keys:
                 changes.unmark(key)
-                changes.forget_found(key)
-            for key in kept:
-                changes.unmark(key)
-                changes.note_found(key)
             if await changes.commit():
                 return
         raise conflict_error(f"a volume of {deployment}")
 
-    async def settle_unused(self, deployment: str, keys: Collection[VolumeKey], restored: DataBackup | None) -> None:
-        """End the warnings of unused backups, as far as the `restored` data answers them. None: they are given up."""
-        for _ in range(MAX_TRIES):
-            changes = MissingWrites(self._cache, self._tables, deployment, self._clock.now())
-            for key in keys:
-                changes.forget_found(key)
-                changes.settle_unused(key, restored)
-            if await changes.commit():
-                return
-        raise conflict_error(f"a volume of {deployment}")
+    async def accept_inner(self, filled: Collection[VolumeKey]) -> None:
+        """End the marks of other bind mounts that have got their files with these restored ones, which contain them."""
+        paths = [folder_path(key) for key in filled]
+        for deployment, marks in index_missing(self._cache, self._tables).items():
+            empty = filter(is_host_folder, marks.keys() - list_occupied(self._cache, self._tables, deployment))
+            if inner := {key for key in empty if any(map(PurePosixPath(folder_path(key)).is_relative_to, paths))}:
+                await self.update(deployment, inner)
 
-    async def update(self, deployment: str) -> Set[VolumeKey]:
-        """End the marks of volumes with files, mark the empty volumes of an earlier release's waits, and let the users
-        of marked volumes wait. Return the volumes whose content is unknown, as on a node that does not answer."""
+    async def update(self, deployment: str, accepted: Collection[VolumeKey] = ()) -> Set[VolumeKey]:
+        """Note which marked volumes have files, mark the empty volumes of an earlier release's waits, and let the users
+        of marked volumes wait. Return the volumes whose content is unknown, as on a node that does not answer.
+        `accepted`: any files in these volumes are their data."""
         for _ in range(MAX_TRIES):
             deployed = self._cache.find(self._tables.deployments, deployment.lower()).value
             if deployed is None or deployed.deleting:
                 return set()
-            changes, unknown = await self._compare(deployed.spec)
+            changes, unknown = await self._compare(deployed.spec, accepted)
             if await changes.commit():
                 return unknown
         raise conflict_error(f"a volume of {deployment}")
 
-    async def _compare(self, spec: Deployment) -> tuple[MissingWrites, Set[VolumeKey]]:
+    async def _compare(self, spec: Deployment, accepted: Collection[VolumeKey]) -> tuple[MissingWrites, Set[VolumeKey]]:
         cache, tables = self._cache, self._tables
         doubted = {service.name: self._list_mounts(spec, service) for service in self._list_doubted(spec)}
         keys = {*list_missing(cache, tables, spec.key), *(key for own in doubted.values() for key in own)}
@@ -122,18 +119,27 @@ class MissingData:
         unknown = {key for key, has_files in contents.items() if has_files is None}
         empty = {key for key, has_files in contents.items() if has_files is False}
         changes = MissingWrites(cache, tables, spec.key, self._clock.now())
+        occupied = {key for key in keys - unknown - empty if key not in accepted and self._needs_choice(spec, key)}
         for key in sorted(keys - unknown):
             if key in empty:
                 changes.mark(key, STATE_RESTORED)
-            else:
-                changes.unmark(key)
+                changes.forget_found(key)
+            elif key in occupied:
                 changes.note_found(key)
-        changes.stop_users(empty)
+            else:
+                changes.accept_files(key)
+        changes.stop_users(empty | occupied)
         for stored in scales:
             if stored.value is not None and not stored.value.has_marks and unknown.isdisjoint(doubted[stored.key[1]]):
                 changes.put_scale(spec.services[stored.key[1]], msgspec.structs.replace(stored.value, has_marks=True))
         changes.guards = [*guards, *map(tables.scale.compare, scales), *changes.guards]
         return changes, unknown
+
+    def _needs_choice(self, spec: Deployment, key: VolumeKey) -> bool:
+        """Return whether an operator must choose between the files of a volume and a backup."""
+        cache, tables = self._cache, self._tables
+        may_have_backup = treatment_of(spec).is_recovered and bool(cache.snapshot(tables.data_targets))
+        return may_have_backup and key in list_missing(cache, tables, spec.key) and not self._is_in_use(spec, key)
 
     def _list_inconsistent(self) -> list[str]:
         """Return the deployments with a wait of an earlier release, or a marked volume whose user does not wait."""
@@ -167,7 +173,7 @@ class MissingData:
         users = [service for service in spec.services.values() if select_mounted(service, (key,))]
         if (record is not None and record.is_busy(now)) or (operation is not None and operation.kind == "restore"):
             return None
-        if any(self._is_running(spec, user, key) for user in users):
+        if self._is_in_use(spec, key):
             return True
         if is_image_volume(key) or self._is_foreign(spec, key, users):
             return False
@@ -180,6 +186,10 @@ class MissingData:
         except ZlayerError as exc:
             log.warning("volume not checked for files", extra={"volume": "/".join(key), "why": str(exc)})
             return None
+
+    def _is_in_use(self, spec: Deployment, key: VolumeKey) -> bool:
+        users = (service for service in spec.services.values() if select_mounted(service, (key,)))
+        return any(self._is_running(spec, user, key) for user in users)
 
     def _is_running(self, spec: Deployment, service: Service, key: VolumeKey) -> bool:
         """Return whether a replica of a service that does not wait runs on the volume."""

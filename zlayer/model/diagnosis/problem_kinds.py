@@ -148,7 +148,6 @@ PROBLEM_ROWS: Mapping[str, ProblemRow] = {
     ),
     "stray-data": ProblemRow(""),
     "missing-data": ProblemRow("", "backup_after_s", is_repeated=False),
-    "unused-backup": ProblemRow("", "backup_after_s", is_repeated=False),
     "messages": ProblemRow("messages can be sent again"),
     "no-volume": ProblemRow(
         "{} has no data outside its volumes any more",

@@ -65,7 +65,8 @@ class MissingMark(msgspec.Struct, frozen=True, kw_only=True):
 
 class FoundRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`data/found/D/NAME[/REPLICA]`: a recovery has left a volume or bind mount as it was, so its backup is unused.
-    `zlayer restore --all` reports that until a restore fills the folder."""
+    `zlayer restore --all` reports that. If the volume also has a `MissingMark`, its files are of unknown origin, and
+    its services wait until an operator keeps or replaces them."""
 
     at: float  # Unix seconds
     has_files: bool = True  # False: the machine had used the folder before, and it seemed to have been always empty
