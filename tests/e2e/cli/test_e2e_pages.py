@@ -185,7 +185,7 @@ def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, lapt
     assert not server.path("/etc/zlayer").exists()
 
     laptop.paste(FROM_ARCHIVE.replace("install.sh", "install.sh --no-start"), "/srv/releases")
-    restore, put_back = restore.replace("--stopped", "--stopped --key-file zlayer.key").split("zlayer volume")
+    restore, put_back = restore.replace(".zlbackup", ".zlbackup --key-file zlayer.key").split("zlayer volume")
     laptop.paste(restore, "/root")
     laptop.paste("docker save shop:v1 | zlayer push -", "/root")
     laptop.paste(f"zlayer volume{put_back}", "/root")

@@ -239,7 +239,7 @@ def test_a_service_that_waits_for_its_data_and_has_no_backup_can_be_started(node
     key.write_text(node.zlayer("backup", "key").stdout)
     file = save_state_and_stop(node)
     node.uninstall()
-    restore(node, file, "--key-file", str(key), "--stopped")
+    restore(node, file, "--key-file", str(key))
     node.start()
 
     refused = node.zlayer("restore", "--all", check=False)

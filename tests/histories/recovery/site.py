@@ -164,9 +164,7 @@ class Site(SimulatedWorld):
                 (source, None) if isinstance(source, Path) else await fetch_branch(source, {}, key, Path(folder), at)
             )
             self.source = target
-            await restore(
-                file, paths, (key,), self._clock, self.machine.replicas, is_stopped=True, source=target, **options
-            )
+            await restore(file, paths, (key,), self._clock, self.machine.replicas, source=target, **options)
 
     async def start(self) -> None:
         paths, self.is_on = self.machine.paths, True

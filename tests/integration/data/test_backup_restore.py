@@ -268,19 +268,18 @@ async def test_services_whose_volumes_are_missing_can_stay_stopped(tmp_path: Pat
         await tables.allocations.put("a0", msgspec.structs.replace(allocation, service="db"))
         view = await server.backups.create()
         key = read_key((await server.backups.show_key()).word)
-    for is_stopped in (False, True):
-        new = machine_paths(tmp_path / f"new-{is_stopped}")
-        done = await restore(Path(view.path), new, (key,), SteadyClock(), (), is_stopped=is_stopped)
-        assert done.services_without_data == ("shop/db",)
-        async with SqliteStore(new.store, SteadyClock(), server.config.store) as store:
-            tables = Tables(store)
-            desired = {allocation.value.id: allocation.value.desired for allocation in await tables.allocations.all()}
-            scale = (await tables.scale.get("shop", "db")).value
-            assert [record.key for record in await tables.volumes.all()] == [("shop", "data")]
-            assert not await tables.data_restores.all()
-        assert desired == {"a0": "stopped" if is_stopped else "running", "a1": "running", "a2": "running"}
-        assert scale is not None
-        assert (scale.wanted, scale.stopped) == ((0, 2) if is_stopped else (2, 0))
+    new = machine_paths(tmp_path / "empty")
+    done = await restore(Path(view.path), new, (key,), SteadyClock(), ())
+    assert done.services_without_data == ("shop/db",)
+    async with SqliteStore(new.store, SteadyClock(), server.config.store) as store:
+        tables = Tables(store)
+        desired = {allocation.value.id: allocation.value.desired for allocation in await tables.allocations.all()}
+        scale = (await tables.scale.get("shop", "db")).value
+        assert [record.key for record in await tables.volumes.all()] == [("shop", "data")]
+        assert not await tables.data_restores.all()
+    assert desired == {"a0": "stopped", "a1": "running", "a2": "running"}
+    assert scale is not None
+    assert (scale.wanted, scale.stopped) == (0, 2)
     copied = machine_paths(tmp_path / "new").volumes / "shop" / "data"
     copied.mkdir(parents=True)
     (copied / "rows").touch()

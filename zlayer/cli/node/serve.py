@@ -158,7 +158,6 @@ async def restore_backup(
     file: Path,
     keys: "Sequence[SealingKey]",
     *,
-    is_stopped: bool,
     source: "StateSource | None",
     is_rehearsal: bool,
 ) -> "Restored":
@@ -166,7 +165,7 @@ async def restore_backup(
     from zlayer.daemon.installation.restore import restore_node
 
     check_config(config)
-    return await restore_node(config, file, keys, is_stopped=is_stopped, source=source, is_rehearsal=is_rehearsal)
+    return await restore_node(config, file, keys, source=source, is_rehearsal=is_rehearsal)
 
 
 async def restore_images(config: Config, source: "StateSource", key: "SealingKey") -> Mapping[Upload, str]:

@@ -237,12 +237,12 @@ def verify(file: str | None, key_file: str | None) -> None:
     "--from",
     "address",
     metavar="ADDRESS",
-    help="Get the newest backup from a target of `zlayer backup target add`. Implies --stopped.",
+    help="Get the newest backup from a target of `zlayer backup target add`.",
 )
 @click.option("--at", "branch", default="", metavar="ID", help="With --from: take this branch of a fork.")
 @click.option("--rehearsal", is_flag=True, help="Practise on a spare machine, which then changes nothing outside.")
 @KEY_FILE
-@click.option("--stopped", is_flag=True, help="Do not start services whose volumes are missing here.")
+@click.option("--stopped", is_flag=True, expose_value=False, help="Has no effect: services always wait for their data.")
 @click.option("--data-dir", type=click.Path(path_type=Path), envvar="ZLAYER_DATA_DIR", help="[as the unit has it]")
 @click.option("--run-dir", type=click.Path(path_type=Path), envvar="ZLAYER_RUN_DIR", help="[as the node had it]")
 @click.option("--config-dir", type=click.Path(path_type=Path), envvar="ZLAYER_CONFIG_DIR", help="[as the unit has it]")
@@ -254,7 +254,6 @@ def restore(
     branch: str,
     rehearsal: bool,
     key_file: str | None,
-    stopped: bool,
     data_dir: Path | None,
     run_dir: Path | None,
     config_dir: Path | None,
@@ -264,14 +263,15 @@ def restore(
     """Make this machine the server in the backup, and start it.
 
     The systemd unit is stopped meanwhile; without the unit, stop `zlayer serve` first. On an empty machine, all
-    deployments start again. Running containers keep running; those that the backup does not contain are removed only
-    after `zlayer node confirm`. The old state is kept, and a failed restore changes nothing. In a cluster with several
-    servers, restore on one remaining server or a new machine, and let the others join again.
+    deployments start again; services with volumes wait for their data. Running containers keep running; those that the
+    backup does not contain are removed only after `zlayer node confirm`. The old state is kept, and a failed restore
+    changes nothing. In a cluster with several servers, restore on one remaining server or a new machine, and let the
+    others join again.
 
     \b
     Examples:
       zlayer backup restore web-1.zlbackup
-      zlayer backup restore web-1.zlbackup --key-file zlayer.key --stopped
+      zlayer backup restore web-1.zlbackup --key-file zlayer.key
       zlayer backup restore --from s3:https://s3.example.com/acme-backups
 
     --from also restores the pushed and shipped images that the target has. That target keeps the address and the keys
@@ -316,7 +316,7 @@ def restore(
         else:
             path = _find_backup(file, config)
             keys = _load_keys(path, key_file, config)
-        _restore(config, path, keys, source, stopped=stopped or source is not None, rehearsal=rehearsal, yes=yes)
+        _restore(config, path, keys, source, rehearsal=rehearsal, yes=yes)
 
 
 def _restore_images(config: Config, source: "StateSource", key: "SealingKey") -> None:
@@ -343,7 +343,6 @@ def _restore(
     source: "StateSource | None",
     *,
     rehearsal: bool,
-    stopped: bool,
     yes: bool,
 ) -> None:
     """Restore the backup at `path`, and print what to type next."""
@@ -354,9 +353,7 @@ def _restore(
     unit = Unit.of(config)
     was_active = unit is not None and unit.stop()
     try:
-        restored = asyncio.run(
-            restore_backup(config, path, keys, is_stopped=stopped, source=source, is_rehearsal=rehearsal)
-        )
+        restored = asyncio.run(restore_backup(config, path, keys, source=source, is_rehearsal=rehearsal))
     except BaseException:
         if unit is not None and was_active:
             unit.start_after_failure()
@@ -375,23 +372,21 @@ def _restore(
     elif restored.services_without_data:
         click.echo("this server now backs up, sends messages and runs crons as production. To practise: --rehearsal")
     if restored.has_foreign_folders:
-        stopped = True
         click.echo("the volumes on this machine are of another branch, and are kept as former copies: zlayer volume ls")
     if restored.kept is not None:
         click.echo(f"the old state is kept in {restored.kept}")
     for name in restored.settings_left:
         click.echo(f"not restored, because it exists here: {Path(config.config_dir, name)}")
     for name in restored.services_without_data:
-        click.echo(_missing_volumes_text(name, stopped=stopped))
+        click.echo(f"{name} stays stopped without its data. Once the node runs: zlayer restore --all")
     for name in restored.with_other_files:
         click.echo(printable(f"{name} has files already. You choose between them and the backup: zlayer restore --all"))
     for line in _steps_on_other_nodes(restored.servers, restored.workers):
         click.echo(line)
     if restored.doubt:
         click.echo(f"the state in the backup has faults: {restored.doubt}", err=True)
-    may_need_volumes = restored.services_without_data and not stopped  # to be restored before the node starts
-    if unit is None or may_need_volumes:
-        click.echo(f"next: {'zlayer serve' if unit is None else 'systemctl enable --now zlayer'}")
+    if unit is None:
+        click.echo("next: zlayer serve")
     else:
         unit.start()
         click.echo("the node runs: zlayer status")
@@ -409,12 +404,6 @@ def _steps_on_other_nodes(servers: Sequence[str], workers: Sequence[str]) -> Ite
         yield f"{', '.join(workers)} keep running; to reconnect each, type there: zlayer node confirm"
     if servers or workers:
         yield "to restore the volumes of lost machines, remove those nodes, and then type: zlayer restore --all"
-
-
-def _missing_volumes_text(service: str, *, stopped: bool) -> str:
-    if stopped:
-        return f"{service} stays stopped without its data. Once the node runs: zlayer restore --all"
-    return f"{service} would start with empty volumes: to restore them first, repeat the command with --stopped"
 
 
 def _find_backup(file: str | None, config: Config) -> Path:

@@ -28,7 +28,6 @@ async def restore_node(
     file: Path,
     keys: Sequence[SealingKey],
     *,
-    is_stopped: bool,
     source: StateSource | None,
     is_rehearsal: bool,
 ) -> Restored:
@@ -60,7 +59,6 @@ async def restore_node(
             keys,
             WallClock(),
             _known_allocations(paths),
-            is_stopped=is_stopped,
             release_state=release_state,
             source=source,
             is_rehearsal=is_rehearsal,

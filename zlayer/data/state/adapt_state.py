@@ -1,8 +1,8 @@
 """Adapts a restored state to a machine that lacks some of what the state describes.
 
 The restored server is the only one: the other servers join it again. Its replicas count as stopped, as after a power
-failure, so the next start creates them again. A service whose volumes were not restored may be kept stopped, so that it
-does not start with empty volumes.
+failure, so the next start creates them again. A service whose volumes were not restored stays stopped, so that it does
+not start with empty volumes.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -72,13 +72,10 @@ async def adapt_state(
     known: Collection[AllocationId],
     succession: Succession,
     backup: BackupRecord,
-    *,
-    is_stopped: bool,
 ) -> MissingParts:
     """Adapt the store file to this machine.
 
-    `known`: allocations that this machine has or had. `backup`: the record of the backup. With `is_stopped`, services
-    with missing volumes stay stopped; those whose folders are of another branch always do.
+    `known`: allocations that this machine has or had. `backup`: the record of the backup.
     """
     limits = Config().store
     async with SqliteStore(store_path, clock, limits) as store:
@@ -126,20 +123,18 @@ async def adapt_state(
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)
-        if is_stopped or is_foreign:
-            stopped = [
-                tables.allocations.op_put(record.key, _stopped_allocation(record.value, now))
-                for record in await tables.allocations.all()
-                if (record.value.deployment.lower(), record.value.service) in affected
-                and record.value.desired != "stopped"
-            ]
-            await _write(store, stopped, limits.batch_operations)
-            waiting = {key: services[key] for key in affected}
-            marks = await _mark_missing(tables, waiting, missing, now)
-            await _write(store, marks, limits.batch_operations)
-            await _write(
-                store, [await _scale_to_zero(tables, key, now) for key in sorted(affected)], limits.batch_operations
-            )
+        stopped = [
+            tables.allocations.op_put(record.key, _stopped_allocation(record.value, now))
+            for record in await tables.allocations.all()
+            if (record.value.deployment.lower(), record.value.service) in affected and record.value.desired != "stopped"
+        ]
+        await _write(store, stopped, limits.batch_operations)
+        waiting = {key: services[key] for key in affected}
+        marks = await _mark_missing(tables, waiting, missing, now)
+        await _write(store, marks, limits.batch_operations)
+        await _write(
+            store, [await _scale_to_zero(tables, key, now) for key in sorted(affected)], limits.batch_operations
+        )
     other_nodes = sorted((record.role, record.name) for record in nodes if record.id != node)
     return MissingParts(
         services_without_data=tuple("/".join(key) for key in sorted(affected)),

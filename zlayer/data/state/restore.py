@@ -60,7 +60,6 @@ async def restore(
     clock: Clock,
     known: Collection[AllocationId],
     *,
-    is_stopped: bool = False,
     release_state: Callable[[], Awaitable[object]] = _nothing_to_release,
     source: StateSource | None = None,
     is_rehearsal: bool = False,
@@ -70,7 +69,7 @@ async def restore(
     A machine that is a server in the backup keeps its identity. Any other machine takes the identity of the server that
     created the backup.
 
-    `known`: allocations that this machine has or had. `is_stopped`: services with missing volumes stay stopped.
+    `known`: allocations that this machine has or had.
     `release_state`: stops what uses the present state; called once the new state is complete. `source`: the
     target that had the file.
 
@@ -98,7 +97,7 @@ async def restore(
         succession = Succession(
             present=paths, new=new, epoch=epoch, header=header, source=source, is_rehearsal=is_rehearsal
         )
-        missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup, is_stopped=is_stopped)
+        missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup)
         await keep_later_keys(paths, new, clock, is_foreign=missing.has_foreign_folders)
         await note_known_key(new, keys, clock)
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
