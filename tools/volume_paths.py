@@ -43,7 +43,7 @@ OUTSIDE = {
     "restic": ("local_work_s", "_transferred_bytes", "lock_as"),  # the last one reads /etc/machine-id
     "target_images": ("_staged",),  # opens the store of images
     "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep"),
-    "volume_copies": ("_rename", "list_formers"),
+    "volume_copies": ("_rename_volume", "list_formers"),
     "volume_mounts": ("find_unknown_volumes", "make_disk", "_grow"),
 }
 
