@@ -111,7 +111,7 @@ def test_a_failed_first_start_is_repeated_and_one_that_has_listened_is_not(node:
 
 @pytest.mark.long
 def test_half_initialized_data_can_be_brought_back(node: Instance, images: Path) -> None:
-    db = scripted(images, "create table a as select 7; select oops")
+    db = scripted(images, "create table a as select 7; select oops") | {"restart": "no"}
     fail_deploy(node, db=db)
     listed = node.wait(lambda: re.search("zlayer (volume move .*)", node.zlayer("volume", "ls").stderr), "the copy")
     node.zlayer("stop", "shop/db")
