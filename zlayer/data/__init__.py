@@ -16,7 +16,7 @@ from zlayer.data.databases.upgrade_switches import Author
 from zlayer.data.images.image_problems import find_image_problems
 from zlayer.data.images.image_problems_core import describe_lacking
 from zlayer.data.images.server_use import complete_image_use
-from zlayer.data.node_calls import NodeImages
+from zlayer.data.node_calls import NodeImages, save_memory
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.standby.standbys import Standbys
 from zlayer.data.state.backups import Backups
@@ -84,5 +84,6 @@ __all__ = [
     "require_database",
     "restore",
     "restored_name",
+    "save_memory",
     "write_key",
 ]

@@ -11,13 +11,14 @@ from zlayer.errors import HostError, NotServedError, UnreachableError, ZlayerErr
 from zlayer.link import Nodes
 from zlayer.link.work import CheckOrders, ContainerRef, MeasureVolumes, PullImage, RunCommand
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.deployment import ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.data import ExchangedVolume, TableRestored
 from zlayer.model.storage.replication_slots import psql_command
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
-from zlayer.node.agent import describe_table
+from zlayer.node.agent import describe_table, save_command
 from zlayer.node.images import Credential, Images
 
 ANSWER_S = 5.0  # for the way to the node and back
@@ -81,6 +82,17 @@ async def write_checkpoints(nodes: Nodes, replicas: Iterable[AllocationStatus]) 
         with contextlib.suppress(ZlayerError):  # the replica may be stopped, or have no PostgreSQL
             call = RunCommand(place=ContainerRef.of(replica), argv=CHECKPOINT, timeout_s=CHECKPOINT_S)
             await nodes.ask(replica.node, call)
+
+
+async def save_memory(nodes: Nodes, replicas: Iterable[tuple[AllocationStatus, Service]]) -> None:
+    """Let each Redis among these running replicas write its keys to its volume."""
+    for replica, service in replicas:
+        method = service.backup.method if service.backup is not None else "auto"
+        if "redis" in (method, find_place(service).engine):
+            argv = save_command("redis", service.command.words)
+            with contextlib.suppress(ZlayerError):  # it is frozen, or has no client. The volume has its last snapshot
+                call = RunCommand(place=ContainerRef.of(replica), argv=argv, timeout_s=CHECKPOINT_S)
+                await nodes.ask(replica.node, call)
 
 
 class NodeImages:

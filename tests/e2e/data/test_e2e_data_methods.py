@@ -1,5 +1,6 @@
 """Backup and restore of MariaDB, MongoDB, Redis and plain files, with the real servers."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,12 @@ def query(node: Instance, service: str, text: str) -> str:
 
 def redis(node: Instance, *words: str) -> str:
     return node.zlayer("exec", "mix/cache", "--", "redis-cli", *words, check=False).stdout.strip()
+
+
+def test_the_archive_of_redis_has_the_keys_that_were_only_in_memory(mix: Instance) -> None:
+    mix.wait(lambda: redis(mix, "set", "fresh", "just-written") == "OK", "Redis")
+    mix.zlayer("volume", "backup", "mix/redis-data", "-o", archive := str(mix.base / "redis.tar.zst"))
+    assert b"just-written" in subprocess.run(["zstd", "-dc", archive], capture_output=True, check=True).stdout
 
 
 def test_each_method_restores_the_data_of_the_backup(mix: Instance) -> None:

@@ -15,6 +15,7 @@ from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
+from zlayer.data import save_memory
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
 from zlayer.link.work import CheckOrders, MeasureVolumes, ReadVolume, RemoveVolume, WriteVolume
 from zlayer.model.ids import AllocationId, NodeId
@@ -122,6 +123,7 @@ async def back_up_volume(
     volumes, key = deps.data.volumes, volume_key(deployment, volume, replica)
     node = volumes.node_of(key)
     log_write(request, "back-up-volume", key[0], volume=volume_name(key))
+    await save_memory(deps.nodes, list(volumes.running_services(key)))
     paused = tuple(AllocationId(allocation.id) for allocation in volumes.users(key))
     chunks = await start_stream(deps.nodes.stream(node, ReadVolume(volume=key, still=paused)))
     live: Response[Any] = LiveResponse(chunks, streams, ARCHIVE)

@@ -119,8 +119,7 @@ def backup(name: str, output: str | None) -> None:
     """Write a volume's data as a tar archive, compressed by zstd. `zlayer volume restore` and tar can read it.
 
     The archive has the files of one moment: the replicas that use the volume are paused for the last changes, and their
-    requests wait. Owners, permissions, attributes, ACLs and sparse files are kept. A program that keeps data only in
-    memory, such as Redis, saves it when it exits: type `zlayer stop` before, and `zlayer start` after.
+    requests wait. Owners, permissions, attributes, ACLs and sparse files are kept. Redis saves its keys first.
 
     \b
     Examples:

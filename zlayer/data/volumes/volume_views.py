@@ -1,12 +1,13 @@
 """Named volumes as operators see them: which node has the data, which replicas use it, and which copies exist."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 
 from zlayer.base.clock import Clock
 from zlayer.data.volumes.former_views_core import describe_formers
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.standbys import StandbyRecord, StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
@@ -82,6 +83,13 @@ class VolumeViews:
     def running_users(self, keys: Sequence[VolumeKey]) -> Sequence[AllocationStatus]:
         """Return the running replicas that may write to any of the volumes."""
         return [status for status in self.user_statuses(keys) if status.phase == "running"]
+
+    def running_services(self, key: VolumeKey) -> Iterator[tuple[AllocationStatus, Service]]:
+        """Yield the `running_users` of a volume, each with its definition."""
+        allocations = {user.id: user for user in self.users(key)}
+        for status in self.running_users([key]):
+            if (service := allocation_spec(self._cache, self._tables, allocations[status.id])) is not None:
+                yield status, service
 
     def user_statuses(self, keys: Sequence[VolumeKey]) -> Sequence[AllocationStatus]:
         """Return what nodes have reported of the replicas that may write to any of the volumes."""

@@ -4,7 +4,7 @@ status."""
 from zlayer.node.agent.agent import Agent
 from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump, print_login
-from zlayer.node.agent.data.dumps_core import count_keys, describe_table, find_method
+from zlayer.node.agent.data.dumps_core import count_keys, describe_table, find_method, save_command
 from zlayer.node.agent.data.node_data import NodeData, fetch_state, list_snapshots
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
 from zlayer.node.agent.data.restic import lock_as
@@ -57,5 +57,6 @@ __all__ = [
     "print_dump",
     "print_login",
     "read_memory",
+    "save_command",
     "select_visible",
 ]
