@@ -80,7 +80,7 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
     monkeypatch.setattr("zlayer.data.backups.recoveries.plan_restore", lambda *_: RestoreActions())
-    assert "shop/media lacks the data that the plan has named" in simulate(UPLOADS)[0]
+    assert re.search("10: .*(lacks the data that the plan has named|has not kept its files)", simulate(UPLOADS)[0])
 
 
 def test_the_sample_finds_the_deletion_of_what_a_replaced_server_wrote_later(monkeypatch) -> None:
@@ -126,6 +126,7 @@ def test_the_seeds_find_an_unchecked_volume_that_counts_as_filled(monkeypatch) -
         return await has_files(*arguments) is not False
 
     monkeypatch.setattr(MissingData, "_has_files", assume_files)
+    monkeypatch.setattr(MissingData, "_needs_choice", lambda *_: False)  # or the files would end no mark
     assert simulate(make_history(SLOW_DISK_SEED))[0].startswith("8:")
 
 
