@@ -1,5 +1,6 @@
 """Backup and restore of MariaDB, MongoDB, Redis and plain files, with the real servers."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -43,6 +44,12 @@ def redis(node: Instance, *words: str) -> str:
     return node.zlayer("exec", "mix/cache", "--", "redis-cli", *words, check=False).stdout.strip()
 
 
+def test_the_archive_of_redis_has_the_keys_that_were_only_in_memory(mix: Instance) -> None:
+    mix.wait(lambda: redis(mix, "set", "fresh", "just-written") == "OK", "Redis")
+    mix.zlayer("volume", "backup", "mix/redis-data", "-o", archive := str(mix.base / "redis.tar.zst"))
+    assert b"just-written" in subprocess.run(["zstd", "-dc", archive], capture_output=True, check=True).stdout
+
+
 def test_each_method_restores_the_data_of_the_backup(mix: Instance) -> None:
     query(mix, "mix/sql", "create database shop; create table shop.orders (n int); insert into shop.orders values (7)")
     redis(mix, "set", "colour", "green")
@@ -50,7 +57,7 @@ def test_each_method_restores_the_data_of_the_backup(mix: Instance) -> None:
         "exec", "mix/files", "--", "sh", "-c", "cd /srv/uploads && mkdir -p a && echo hello >a/b && chmod 640 a/b"
     )
     mix.zlayer("exec", "mix/files", "--", "chown", "-R", "33:44", "/srv/uploads")
-    mix.zlayer("backup", "target", "add", "nas", str(mix.base / "nas"))
+    mix.add_target("nas", str(mix.base / "nas"))
     mix.wait(lambda: "3 of 3 good" in mix.zlayer("status", check=False).stdout, "the scheduled backups", 60)
     methods = {name: mix.json("backup", "ls", f"mix/{name}")[0]["method"] for name in ("sql", "cache", "files")}
     assert methods == {"sql": "mysql", "cache": "redis", "files": "files"}
@@ -98,7 +105,7 @@ def test_mongodb_is_restored_with_its_documents(instance: Instance, tmp_path: Pa
     run(f"echo '{{\"n\": 7}}' | mongoimport {login}")
     assert '"n":7' in run(f"mongoexport {login}")
 
-    node.zlayer("backup", "target", "add", "docs", str(node.base / "docs"))
+    node.add_target("docs", str(node.base / "docs"))
     assert "docs/db: mongodb" in node.zlayer("backup", "create", "docs/db", "--to", "docs").stdout
     run(f"echo '{{\"n\": 8}}' | mongoimport --drop {login}")
     node.zlayer("restore", "docs/db", "--yes")

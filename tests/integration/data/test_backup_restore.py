@@ -61,6 +61,15 @@ async def restore_backup(file: Path, paths: Paths, key: SealingKey, *known: str)
     return await restore(file, paths, (key,), SteadyClock(), [AllocationId(one) for one in known])
 
 
+@pytest.mark.parametrize("is_typed", [True, False])
+async def test_a_recovery_key_that_has_opened_the_backup_counts_as_known(tmp_path: Path, is_typed: bool) -> None:
+    file, key, _ = await make_backup(tmp_path / "old")  # from before the key was shown
+    own_key = KeyringFile(machine_paths(tmp_path / "old").sealing_keys).load().keys[0]
+    await restore_backup(file, machine_paths(tmp_path / "new"), key if is_typed else own_key)
+    async with BackupServer(tmp_path / "new").running() as server:
+        assert server.backups.is_key_known == is_typed
+
+
 async def test_an_empty_machine_continues_as_the_server(tmp_path: Path) -> None:
     file, key, secret = await make_backup(tmp_path / "old")
     before = BackupServer(tmp_path / "old")
@@ -259,19 +268,18 @@ async def test_services_whose_volumes_are_missing_can_stay_stopped(tmp_path: Pat
         await tables.allocations.put("a0", msgspec.structs.replace(allocation, service="db"))
         view = await server.backups.create()
         key = read_key((await server.backups.show_key()).word)
-    for is_stopped in (False, True):
-        new = machine_paths(tmp_path / f"new-{is_stopped}")
-        done = await restore(Path(view.path), new, (key,), SteadyClock(), (), is_stopped=is_stopped)
-        assert done.services_without_data == ("shop/db",)
-        async with SqliteStore(new.store, SteadyClock(), server.config.store) as store:
-            tables = Tables(store)
-            desired = {allocation.value.id: allocation.value.desired for allocation in await tables.allocations.all()}
-            scale = (await tables.scale.get("shop", "db")).value
-            assert [record.key for record in await tables.volumes.all()] == [("shop", "data")]
-            assert not await tables.data_restores.all()
-        assert desired == {"a0": "stopped" if is_stopped else "running", "a1": "running", "a2": "running"}
-        assert scale is not None
-        assert (scale.wanted, scale.stopped) == ((0, 2) if is_stopped else (2, 0))
+    new = machine_paths(tmp_path / "empty")
+    done = await restore(Path(view.path), new, (key,), SteadyClock(), ())
+    assert done.services_without_data == ("shop/db",)
+    async with SqliteStore(new.store, SteadyClock(), server.config.store) as store:
+        tables = Tables(store)
+        desired = {allocation.value.id: allocation.value.desired for allocation in await tables.allocations.all()}
+        scale = (await tables.scale.get("shop", "db")).value
+        assert [record.key for record in await tables.volumes.all()] == [("shop", "data")]
+        assert not await tables.data_restores.all()
+    assert desired == {"a0": "stopped", "a1": "running", "a2": "running"}
+    assert scale is not None
+    assert (scale.wanted, scale.stopped) == (0, 2)
     copied = machine_paths(tmp_path / "new").volumes / "shop" / "data"
     copied.mkdir(parents=True)
     (copied / "rows").touch()

@@ -19,7 +19,7 @@ from zlayer.data.state.adapt_state import adapt_state, read_servers
 from zlayer.data.state.content import FileEntry
 from zlayer.data.state.envelope import Header
 from zlayer.data.state.install_state import DRAFT, KEPT, READY, finish_restore, remove_partial_restores
-from zlayer.data.state.later_keys import keep_later_keys
+from zlayer.data.state.later_keys import keep_later_keys, note_known_key
 from zlayer.data.state.sandbox import open_backup, paths_in
 from zlayer.data.state.storage import read_header
 from zlayer.data.state.succession import Succession
@@ -60,7 +60,6 @@ async def restore(
     clock: Clock,
     known: Collection[AllocationId],
     *,
-    is_stopped: bool = False,
     release_state: Callable[[], Awaitable[object]] = _nothing_to_release,
     source: StateSource | None = None,
     is_rehearsal: bool = False,
@@ -70,7 +69,7 @@ async def restore(
     A machine that is a server in the backup keeps its identity. Any other machine takes the identity of the server that
     created the backup.
 
-    `known`: allocations that this machine has or had. `is_stopped`: services with missing volumes stay stopped.
+    `known`: allocations that this machine has or had.
     `release_state`: stops what uses the present state; called once the new state is complete. `source`: the
     target that had the file.
 
@@ -98,8 +97,9 @@ async def restore(
         succession = Succession(
             present=paths, new=new, epoch=epoch, header=header, source=source, is_rehearsal=is_rehearsal
         )
-        missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup, is_stopped=is_stopped)
+        missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup)
         await keep_later_keys(paths, new, clock, is_foreign=missing.has_foreign_folders)
+        await note_known_key(new, keys, clock)
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
         make_folder(new.agent)
         write_atomically(new.restored, msgspec.json.encode(mark))
