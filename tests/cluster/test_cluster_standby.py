@@ -30,7 +30,7 @@ def database(image: str) -> dict[str, Any]:
         "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
         "volumes": [{"name": "data", "target": "/data"}],
         "backup": {"schedule": "never"},
-        "standby": {},
+        "standby": {"synchronous": False},
     }
 
 

@@ -541,7 +541,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Canary(msgspec.Struct, frozen=True, kw_only=True):
-    """Sends part of the traffic to the new revision first. None: this value is not compared."""
+    """Sends part of the traffic to the new revision first. None: this value has no fixed limit."""
 
     weight_percent: int = 10
     hold_s: float = 300.0
@@ -750,7 +750,7 @@ class StandbyPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     every_s: float | None = None  # copy the files of the volumes this often; None: PostgreSQL streams its changes
-    synchronous: bool = False  # commits wait for the standby
+    synchronous: bool = False  # commits wait for the standby. Only stored records have this default, files do not
 
     @property
     def is_streaming(self) -> bool:

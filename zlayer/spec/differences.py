@@ -112,8 +112,6 @@ def _fields(service: Service) -> _Fields:
     _flatten(written["services"][service.name], (), found)  # type: ignore[index]
     if service.disposable == ():  # unlike other empty values, it differs from a missing field
         found["disposable"] = ("[]", "[]")
-    if service.standby is not None:  # only the printed file leaves out `false`
-        found.setdefault("standby.synchronous", ("false", "false"))
     if service.image.digest:
         found["image"] = (service.image.digest, service.image.digest)
     for name, version in service.secrets.items():

@@ -24,8 +24,7 @@ def dump(deployment: Deployment, form: Literal["yaml", "json"] = "yaml") -> str:
 def add_null_keys(service: dict[str, Any]) -> None:
     """Add the keys without a written value that programs expect in the JSON of a service.
 
-    The YAML form lacks them: the API sends it to command lines of earlier releases, which refuse `idle: null` and
-    `synchronous`.
+    The YAML form lacks them: the API sends it to command lines of earlier releases, which refuse `idle: null`.
     """
     if "standby" in service:
         service["standby"].setdefault("synchronous", False)

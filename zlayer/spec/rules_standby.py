@@ -39,6 +39,7 @@ def check_standby(service: Draft, report: Report) -> None:
 
 
 def _check_streaming(service: Draft, report: Report) -> None:
+    service.fill_child("standby", "synchronous", True)
     placement, network = service.child("placement"), service.child("network")
     if placement.is_written("singleton") and placement.get("singleton") is False:
         text = "found false, but a PostgreSQL standby takes over only from a singleton"

@@ -22,7 +22,7 @@ def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path,
         "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
         "volumes": [{"name": "data", "target": "/data"}],
         "backup": {"schedule": "never"},
-        "standby": {},
+        "standby": {"synchronous": False},
     }
     sql = ("exec", "shop/db", "--", "psql", "-qtAc")
     with cluster_of(4) as cluster:

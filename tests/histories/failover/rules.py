@@ -69,7 +69,7 @@ class World(abc.ABC):
             "volumes": [{"name": "data", "target": "/data"}],
             "placement": self.placement,
             "backup": {"schedule": "never", "method": "files"},
-            "standby": {"synchronous": True} if self.is_synchronous else {},
+            "standby": {} if self.is_synchronous else {"synchronous": False},
             "resources": self._take_places(DATABASE_PLACES) if self.app.web else {},
         } | ({"command": {"entrypoint": ["false"]}} if is_broken else {})
 

@@ -82,7 +82,7 @@ def test_changes_without_a_field_are_shown() -> None:
 
 
 def test_an_asynchronous_standby_is_listed_as_such() -> None:
-    database = SHOP + "  db: {postgres: 17, standby: {}}\n"
-    synchronous = database.replace("standby: {}", "standby: {synchronous: true}")
+    database = SHOP + "  db: {postgres: 17, standby: {synchronous: false}}\n"
+    synchronous = database.replace("synchronous: false", "")
     assert ("add", "db.standby.synchronous", "", "false") in told(SHOP, database)
     assert told(database, synchronous) == [("change", "db.standby.synchronous", "false", "true")]

@@ -14,9 +14,10 @@ from zlayer.config import SpecLimits
 from zlayer.model import deployment as m
 from zlayer.model.edge.cache import Cache, CachedPath
 from zlayer.model.edge.http_rules import BasicAuth, Cors, ForwardAuth, OidcAuth, Redirect
-from zlayer.spec import Parsed, check_served, dump, parse
+from zlayer.spec import Parsed, check_served, dump, dump_editable, parse
 from zlayer.spec.fields_service import DEPLOYMENT
 from zlayer.spec.shapes import Choice, Flag, Integer, ListOf, MapOf, Shape
+from zlayer.spec.short_form import dump_short
 from zlayer.spec.tables import Table, Variant
 
 pytestmark = pytest.mark.timeout(240)  # each test parses hundreds of files
@@ -546,3 +547,15 @@ def test_json_has_null_for_an_idle_limit_that_was_not_written() -> None:
     assert json.loads(text)["services"]["database"]["endpoints"][0]["timeouts"]["idle"] is None
     assert parse(text, source="file", limits=LIMITS).require() == spec
     assert "idle: null" not in dump(spec)  # the command lines of earlier releases parse this form
+
+
+@pytest.mark.parametrize("write", [dump, dump_short, dump_editable])
+@pytest.mark.parametrize(("stored", "printed"), [(b"{}", "false"), (b'{"synchronous": true}', "true")])
+def test_each_printed_file_has_the_mode_of_a_stored_standby(write: Any, stored: bytes, printed: str) -> None:
+    """Releases differ in what a file without the field means."""
+    file = "version: v1\ndeployment: shop\nservices: {db: {postgres: 17, standby: {}}}"
+    shop = parse(file, source="", limits=LIMITS).require()
+    db = msgspec.structs.replace(shop.services["db"], standby=msgspec.json.decode(stored, type=m.StandbyPolicy))
+    text = write(msgspec.structs.replace(shop, services={"db": db}))
+    assert f"synchronous: {printed}" in text
+    assert parse(text, source="", limits=LIMITS).require().services["db"].standby == db.standby

@@ -494,6 +494,13 @@ def test_a_postgresql_standby_makes_the_service_a_singleton() -> None:
 
 
 @pytest.mark.parametrize(
+    ("written", "is_synchronous"), [("", True), ("synchronous: false", False), ("every: 15m", False)]
+)
+def test_a_postgresql_standby_is_synchronous_unless_the_file_says_otherwise(written: str, is_synchronous: bool) -> None:
+    assert service(DATA + f"standby: {{{written}}}").standby.synchronous == is_synchronous
+
+
+@pytest.mark.parametrize(
     ("body", "text"),
     [
         ("standby: {}", "exactly one volume"),

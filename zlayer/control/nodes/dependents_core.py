@@ -175,7 +175,7 @@ class _Failure:
 
     def _judge_data(self, service: ServiceFacts, *, has_twin: bool) -> Dependent:
         text = "lacks the data of a replica until the node returns" if has_twin else _DOWN
-        fix = "standby: {synchronous: true} for PostgreSQL, else standby: {every: 5m}"
+        fix = "standby: {} for PostgreSQL, else standby: {every: 5m}"
         if service.copy is not None and service.copy.target in self._others:
             volume, other = volume_name(service.copy.volumes[0]), self._others[service.copy.target].name
             text += f", or you use its copy, which is {format_short_duration(service.copy_age_s)} old"

@@ -18,11 +18,12 @@ class Row(NamedTuple):
 
     change: Change
     edition: int = 1  # a field that no node may ignore gets `KNOWN.newest` of `zlayer.model.editions`
+    is_always_printed: bool = False  # releases differ in what a file without the field means
 
     @property
     def is_default_omitted(self) -> bool:
         """Whether printed files lack the field while it has its default, because earlier command lines read them."""
-        return self.edition >= _FIRST_OMITTED_EDITION
+        return self.edition >= _FIRST_OMITTED_EDITION and not self.is_always_printed
 
 
 def default_of(field: msgspec.structs.FieldInfo) -> object:

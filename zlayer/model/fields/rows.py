@@ -442,7 +442,7 @@ ROWS: Mapping[str, Mapping[str, Row]] = {  # by record and field
     },
     "StandbyPolicy": {
         "every_s": Row("live"),
-        "synchronous": Row("live", 5),
+        "synchronous": Row("live", 5, is_always_printed=True),
     },
     "Static": {
         "folder": Row("live"),

@@ -21,7 +21,10 @@ from zlayer.spec.short_form import shorten
 
 _OMITTED = object()  # replaces a value, so that keys keep their order and list items their index
 _RELEASE = "-release"
-_NEVER_DERIVED = frozenset({"labels", "files", "args", "entrypoint", "host", "static", "build", *ENGINES})
+# `synchronous`: a server or command line of 0.7.0 would read its absence as `false`
+_NEVER_DERIVED = frozenset(
+    {"labels", "files", "args", "entrypoint", "host", "static", "build", "synchronous", *ENGINES}
+)
 _DERIVED_ITEMS = frozenset({"depends", "endpoints", "volumes"})  # short forms append to these lists
 _DERIVED_VARIABLES = frozenset(
     variable
