@@ -172,6 +172,8 @@ class CanaryRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_waiting: bool = False  # there were too few requests for a verdict: an operator has to decide
     counted: tuple[AllocationTraffic, ...] = ()  # traffic of each new replica since the canary started
     last_read: tuple[AllocationTraffic, ...] = ()  # the data planes' counters at the last evaluation
+    counted_old: tuple[AllocationTraffic, ...] = ()  # traffic of each old replica since the canary's first request
+    last_read_old: tuple[AllocationTraffic, ...] = ()
     latency: tuple[int, ...] = ()  # histogram of the new replicas, with buckets as in AllocationLatency
     latency_before: tuple[int, ...] = ()  # histogram of the old replicas over the same time
     last_latency: tuple[AllocationLatency, ...] = ()  # the data planes' histograms at the last evaluation

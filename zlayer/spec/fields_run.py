@@ -570,7 +570,8 @@ CANARY = Table(
     Canary,
     "Canary",
     "The new revision gets a part of the requests first. As many new replicas as max_parallel allows start beside the "
-    "old ones. The canary fails if one of them exits, if the proxy stops using it, or if a limit below is exceeded. "
+    "old ones. The canary fails if one of them exits, if the proxy stops using it, if clearly more of its requests "
+    "get an error or no response than those of the old replicas, or if a limit below is exceeded. "
     "There is no canary on a first deploy, a roll-back or a restart without changes. If each replica has its own data "
     "(`per_replica` volumes or a VOLUME of the image), the canary takes over the data of the replica that it "
     "replaces; a single replica is then replaced without a canary.",
@@ -587,7 +588,7 @@ CANARY = Table(
             Ratio(0, 1),
             "The maximum share of requests that may get a status of 5xx, for example `0.01`. It is judged after 50 "
             "requests, or after `min_requests` if that is set.",
-            default_text="not checked",
+            default_text="compared with the old replicas",
         ),
         Field(
             "max_p99_ratio",
@@ -817,8 +818,10 @@ STANDBY = Table(
         Field(
             "synchronous",
             Flag(),
-            "For PostgreSQL, recommended: each commit waits until the standby has it on disk. A failover then loses no "
-            "commit, and takes about 20 s instead of 2 minutes.",
+            "For PostgreSQL: each commit waits until the standby has it on disk, so a failover loses none. With "
+            "`false`, commits are faster, but a failover can lose those of 100 s, and takes 2 minutes instead of 20 s.",
+            default_text="`true` for PostgreSQL",
         ),
     ),
+    omit=lambda standby, field: field.name == "synchronous" and getattr(standby, "every_s", None) is not None,
 )

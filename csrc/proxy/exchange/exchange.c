@@ -58,6 +58,9 @@ static void count_exchange(struct zl_thread *t, struct zl_exchange *x) {
         zl_count(&e->cut_responses, 1);
     if (x->phase.response != ZL_RESPONSE_NONE && x->phase.response != ZL_RESPONSE_REPLY)
         count_backend_response(x);
+    if (x->phase.response == ZL_RESPONSE_NONE && x->record.reason == ZL_REASON_CLIENT_GONE &&
+        x->backend.counters != NULL)
+        zl_count(&x->backend.counters->failures[ZL_REASON_CLIENT_GONE], 1); /* a canary is judged by these, too */
     if (x->response.status == 0 || zl_exchange_is_tunnel(x))
         return; /* how long a client or a tunnel took says nothing about the service */
     zl_count_time(e->latency, &e->latency_sum_us, &e->latency_count, us);

@@ -11,7 +11,7 @@ from rig.specs import deployment, service
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
 
-CANARY = {"weight": "30%", "hold": "5s", "max_error_ratio": 0.02}
+CANARY = {"weight": "30%", "hold": "5s"}
 
 
 def shop(number: int, replicas: int = 2, **canary: object) -> str:
@@ -80,10 +80,16 @@ def test_a_good_canary_continues_the_rollout(lab: Instance) -> None:
     assert kinds.index("canary") < kinds.index("canary-passed") < kinds.index("rolled-out", kinds.index("canary"))
 
 
-@pytest.mark.parametrize("every", [pytest.param(1, id="each"), pytest.param(10, id="tenth", marks=pytest.mark.long)])
-def test_a_canary_that_returns_errors_is_rolled_back(lab: Instance, every: int) -> None:
+@pytest.mark.parametrize(
+    ("every", "limits"),
+    [
+        pytest.param(4, {}, id="default"),
+        pytest.param(10, {"max_error_ratio": 0.02}, id="limit", marks=pytest.mark.long),
+    ],
+)
+def test_a_canary_that_returns_errors_is_rolled_back(lab: Instance, every: int, limits: dict[str, float]) -> None:
     with Visitors(lab, every) as visitors:
-        child = begin(lab, shop(2))
+        child = begin(lab, shop(2, **limits))
         assert lab.ask("/health?status=500", method="POST", address=new(lab)[0]).status == 200
         shown, _ = child.communicate(timeout=90)
     assert child.returncode == 1, shown

@@ -1,6 +1,7 @@
 """Canaries and paused rollouts: which actions wait, and how the figures decide."""
 
 import math
+import random
 
 import msgspec
 import pytest
@@ -117,12 +118,16 @@ class World:
                 return
         raise AssertionError("it never comes to rest")
 
-    def serve(self, requests: int, errors: int = 0, ejections: int = 0) -> None:
-        """Count more requests for the first canary."""
-        key = next(key for key in self.views if key.startswith("new"))
+    def serve(self, requests: int, errors: int = 0, ejections: int = 0, unanswered: int = 0, by: str = "new") -> None:
+        """Count more requests for the first canary, or the first old replica."""
+        key = next(key for key in self.views if key.startswith(by))
         before = self.counts.get(key, AllocationTraffic(AllocationId(key)))
         self.counts[key] = AllocationTraffic(
-            before.id, before.requests + requests, before.errors + errors, before.ejections + ejections
+            before.id,
+            before.requests + requests,
+            before.errors + errors,
+            before.ejections + ejections,
+            unanswered=before.unanswered + unanswered,
         )
 
     def count(self, workload: str) -> int:
@@ -423,3 +428,68 @@ def test_replicas_with_their_own_volumes_get_no_stand_ins() -> None:
     world.wanted = 5
     world.settle()
     assert (world.count("old"), world.count("new")) == (2, 1)
+
+
+# -- the comparison with the old replicas ------------------------------------------------------------------------------
+
+PLAIN = Canary(hold_s=60.0)
+
+
+def judge(new: dict[str, int], old: dict[str, int], canary: Canary = PLAIN) -> tuple[str, str]:
+    """Return why the canary has failed with these requests: at once, and at the end of `hold`."""
+    world = World(2, canary)
+    world.serve(50_000, errors=25_000, by="old")  # an outage before the canary excuses nothing
+    world.settle()
+    world.serve(**new)
+    world.serve(**old, by="old")
+    world.turn()
+    early = world.rolled_back
+    world.now += canary.hold_s
+    world.turn()
+    return early, world.rolled_back
+
+
+@pytest.mark.parametrize("kind", ["errors", "unanswered"])
+def test_a_canary_without_limits_fails_at_once_with_far_more_failures(kind: str) -> None:
+    early, _ = judge({"requests": 100, kind: 25}, {"requests": 900, kind: 2})
+    assert early == (
+        "25 of 100 requests to the canary got an error or no response, but only 2 of 900 to the old replicas"
+    )
+
+
+@pytest.mark.parametrize(("requests", "errors"), [(1000, 30), (8, 6)])
+def test_a_small_excess_or_sample_fails_the_canary_only_at_the_end(requests: int, errors: int) -> None:
+    early, final = judge({"requests": requests, "errors": errors}, {"requests": 9 * requests})
+    assert (early, bool(final)) == ("", True)
+
+
+@pytest.mark.parametrize(
+    ("new", "old"),
+    [
+        pytest.param((3, 2), (27, 0), id="few requests"),
+        pytest.param((1000, 270), (9000, 2250), id="the old revision errs as much"),
+        pytest.param((100_000, 100), (900_000, 0), id="a few errors in many requests"),
+        pytest.param((100, 50), (0, 0), id="nothing to compare with"),
+    ],
+)
+def test_a_canary_that_only_resembles_a_bad_one_passes(new: tuple[int, int], old: tuple[int, int]) -> None:
+    assert judge({"requests": new[0], "errors": new[1]}, {"requests": old[0], "errors": old[1]}) == ("", "")
+
+
+def test_a_written_limit_decides_on_errors_but_not_on_unanswered_requests() -> None:
+    tolerant = Canary(hold_s=60.0, max_error_ratio=0.5)
+    assert judge({"requests": 100, "errors": 25}, {"requests": 900}, tolerant) == ("", "")
+    assert "got no response" in judge({"requests": 100, "unanswered": 25}, {"requests": 900}, tolerant)[0]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_chance_fails_no_canary_that_is_as_good_as_the_old_revision(seed: int) -> None:
+    chance, world = random.Random(seed), World(2, PLAIN)
+    share, each_second = chance.choice((0.01, 0.05, 0.3)), chance.choice((1, 3, 20))
+    world.settle()
+    for _ in range(60):
+        for by, requests in (("new", each_second), ("old", 9 * each_second)):
+            world.serve(requests, errors=sum(chance.random() < share for _ in range(requests)), by=by)
+        world.now += 1
+        world.turn()
+    assert (world.rolled_back, world.told) == ("", ["canary", "canary-passed"])

@@ -7,8 +7,8 @@ that have to wait.
 A canary is a group of new replicas, as many as `max_parallel` lets start beside all old ones, with `weight` percent of
 the requests together. Where each replica's data is for its successor alone, canaries replace old replicas; a service
 with one such replica cannot be tested this way. A canary fails when the proxy ejects one of its replicas, when one
-exits, or when its error rate or latency exceeds the limits: then the rollout fails as usual. When too few requests came
-within `hold`, the canary stays until an operator decides.
+exits, when its error rate or latency exceeds the limits, or when it clearly fails more requests than the old replicas:
+then the rollout fails as usual. When too few requests came within `hold`, the canary stays until an operator decides.
 """
 
 import math
@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from zlayer.control.replicas.readiness_core import is_healthy, is_ready
+from zlayer.control.rollout.comparison_core import count_failures, is_clearly_worse
 from zlayer.control.rollout.rollout_core import Action, Create, Drain, Halt, RolloutStep, Yield
 from zlayer.control.rollout.service_core import ServiceState
 from zlayer.model.allocation import AllocationView
@@ -146,9 +147,10 @@ def _evaluate_canary(
     if rules is None or not replicas.old:
         return msgspec.structs.replace(record, canary=msgspec.structs.replace(canary, passed_at=now), message=""), ""
     new = {view.allocation.id for view in replicas.new}
-    canary = _add_traffic(_grow(canary, state, replicas), new, state.stats)
+    old = {view.allocation.id for view in replicas.old}
+    canary = _add_traffic(_grow(canary, state, replicas), new, old, state.stats)
     if rules.max_p99_ratio is not None:
-        canary = _add_latencies(canary, new, {view.allocation.id for view in replicas.old}, state.stats)
+        canary = _add_latencies(canary, new, old, state.stats)
     if canary.routed_at is None and sum(is_ready(view, state.stats) for view in replicas.new) >= canary.replicas:
         canary = msgspec.structs.replace(canary, routed_at=now)
     is_over = canary.routed_at is not None and not now < canary.routed_at + rules.hold_s <= now + rules.hold_s
@@ -198,6 +200,8 @@ def _why_failed(
         if ratio > rules.max_error_ratio:
             failed = f"{canary.errors} of {canary.requests} requests ({ratio:.2%})"
             return f"the canary answered {failed} with an error; {rules.max_error_ratio:.2%} are allowed"
+    if canary.requests >= enough and (why := _why_worse(canary, rules, is_over=is_over)):
+        return why
     if rules.max_p99_ratio is not None and is_over and not _missing_for_verdict(canary, rules):
         steps = canary.last_latency[0].steps
         mine, theirs = (quantile_us(buckets, 0.99, steps) or 0.0 for buckets in (canary.latency, canary.latency_before))
@@ -205,6 +209,20 @@ def _why_failed(
             compared = f"{mine / 1000:.1f} ms, and that of the old replicas {theirs / 1000:.1f} ms"
             return f"the canary's p99 is {compared}; at most {rules.max_p99_ratio:g} times that is allowed"
     return ""
+
+
+def _why_worse(canary: CanaryRecord, rules: Canary, *, is_over: bool) -> str:
+    """Return how the canary clearly fails more requests than the old replicas; empty: it does not."""
+    has_errors = rules.max_error_ratio is None  # a written limit replaces the comparison of errors
+    new = count_failures(canary.counted, has_errors=has_errors)
+    old = count_failures(canary.counted_old, has_errors=has_errors)
+    if not is_clearly_worse(new, old, is_final=is_over):
+        return ""
+    result = "an error or no response" if has_errors else "no response"
+    return (
+        f"{new.failed} of {new.requests} requests to the canary got {result}, "
+        f"but only {old.failed} of {old.requests} to the old replicas"
+    )
 
 
 def _missing_for_verdict(canary: CanaryRecord, rules: Canary) -> str:
@@ -216,25 +234,51 @@ def _missing_for_verdict(canary: CanaryRecord, rules: Canary) -> str:
     return ""
 
 
-def _add_traffic(canary: CanaryRecord, ids: set[AllocationId], stats: Iterable[NodeStats]) -> CanaryRecord:
-    """Return the canary with the requests since the last call. When a counter is lower than before, its data plane
-    restarted: it counts in full."""
-    last: dict[AllocationId, AllocationTraffic] = {}
-    for traffic in (traffic for node in stats if node.traffic is not None for traffic in node.traffic.allocations):
-        if traffic.id in ids:
-            last[traffic.id] = _add_counts(last.get(traffic.id), traffic)
-    before = {traffic.id: traffic for traffic in canary.counted}
-    read = {traffic.id: traffic for traffic in canary.last_read}
-    total = {
-        key: _add_counts(before.get(key), _subtract_counts(read.get(key), traffic)) for key, traffic in last.items()
-    }
-    if all(traffic == read.get(key) for key, traffic in last.items()):
-        return canary
+def _add_traffic(
+    canary: CanaryRecord, new: set[AllocationId], old: set[AllocationId], stats: Sequence[NodeStats]
+) -> CanaryRecord:
+    """Return the canary with the requests since the last call. Those of old replicas count only for the time in which
+    the canary has served, too."""
+    read = _read_traffic(new, stats)
+    counted = _add_increase(canary.counted, canary.last_read, read)
+    read_old = _read_traffic(old, stats)
+    counted_old = canary.counted_old
+    if counted and canary.last_read_old:
+        counted_old = _add_increase(counted_old, canary.last_read_old, read_old)
     return msgspec.structs.replace(
         canary,
-        counted=tuple((before | total)[key] for key in sorted(before | total)),
-        last_read=tuple(last[key] for key in sorted(last)),
+        counted=counted,
+        last_read=_update_traffic(canary.last_read, read),
+        counted_old=counted_old,
+        last_read_old=_update_traffic(canary.last_read_old or map(AllocationTraffic, old), read_old),
     )
+
+
+def _read_traffic(ids: set[AllocationId], stats: Iterable[NodeStats]) -> Sequence[AllocationTraffic]:
+    """Return the counters of each of these allocations that had a request, summed over the nodes."""
+    sums: dict[AllocationId, AllocationTraffic] = {}
+    for traffic in (traffic for node in stats if node.traffic is not None for traffic in node.traffic.allocations):
+        if traffic.id in ids:
+            sums[traffic.id] = _add_counts(sums.get(traffic.id), traffic)
+    return tuple(sums.values())
+
+
+def _add_increase(
+    counted: Sequence[AllocationTraffic], before: Iterable[AllocationTraffic], now: Iterable[AllocationTraffic]
+) -> tuple[AllocationTraffic, ...]:
+    """Return `counted` with the increase of the counters. When a counter is lower than before, its data plane
+    restarted: it counts in full."""
+    totals = {traffic.id: traffic for traffic in counted}
+    read = {traffic.id: traffic for traffic in before}
+    increases = (_subtract_counts(read.get(traffic.id), traffic) for traffic in now)
+    return _update_traffic(counted, (_add_counts(totals.get(more.id), more) for more in increases))
+
+
+def _update_traffic(
+    before: Iterable[AllocationTraffic], changed: Iterable[AllocationTraffic]
+) -> tuple[AllocationTraffic, ...]:
+    by_id = {traffic.id: traffic for traffic in (*before, *changed)}
+    return tuple(by_id[key] for key in sorted(by_id))
 
 
 def _add_latencies(
@@ -272,7 +316,11 @@ def _add_counts(total: AllocationTraffic | None, more: AllocationTraffic) -> All
     if total is None:
         return _counters_only(more)
     return AllocationTraffic(
-        more.id, total.requests + more.requests, total.errors + more.errors, total.ejections + more.ejections
+        more.id,
+        total.requests + more.requests,
+        total.errors + more.errors,
+        total.ejections + more.ejections,
+        unanswered=total.unanswered + more.unanswered,
     )
 
 
@@ -284,12 +332,15 @@ def _subtract_counts(before: AllocationTraffic | None, now: AllocationTraffic) -
         now.requests - before.requests,
         max(0, now.errors - before.errors),
         max(0, now.ejections - before.ejections),
+        unanswered=max(0, now.unanswered - before.unanswered),
     )
 
 
 def _counters_only(traffic: AllocationTraffic) -> AllocationTraffic:
     """Return the traffic without the fields that change even when nothing is counted."""
-    return AllocationTraffic(traffic.id, traffic.requests, traffic.errors, traffic.ejections)
+    return AllocationTraffic(
+        traffic.id, traffic.requests, traffic.errors, traffic.ejections, unanswered=traffic.unanswered
+    )
 
 
 def _describe_canary(canary: CanaryRecord, rules: Canary, deployment: str) -> str:

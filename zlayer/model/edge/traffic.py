@@ -29,6 +29,7 @@ class AllocationTraffic(msgspec.Struct, frozen=True, array_like=True):
     timeouts: int = 0  # requests whose response did not begin within `timeouts.request`
     refused: int = 0  # the allocation's part of its service's requests that were refused in a rush; not in `requests`
     refused_rps: float = 0.0  # the part of `rps` that was refused
+    unanswered: int = 0  # requests that ended before a response began: the client left, or the replica failed
 
 
 class FirstRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,6 +141,7 @@ def _since(before: AllocationTraffic | None, now: AllocationTraffic) -> Allocati
         max(0, now.errors - before.errors),
         max(0, now.ejections - before.ejections),
         now.open,
+        unanswered=max(0, now.unanswered - before.unanswered),
         monitored=max(0, now.monitored - before.monitored),
         timeouts=max(0, now.timeouts - before.timeouts),
         refused=max(0, now.refused - before.refused),

@@ -33,7 +33,8 @@ PROTOCOLS = {
     layout.PROTOCOL_HTTP3: "h3",
 }
 _TIMEOUTS = f"failures{layout.REASON_BACKEND_TIMEOUT}"
-_TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
+_ABANDONED = f"failures{layout.REASON_CLIENT_GONE}"
+_ABANDONED_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_ABANDONED) + 1
 _RESULTS_END = layout.COUNTERS_ENDPOINT_FIELDS.index(_TIMEOUTS) + 1
 _HOLD_FULL = f"failures{layout.REASON_HOLD_FULL}"
 _STATUS_END = layout.COUNTERS_ENDPOINT_FIELDS.index("status5") + 1
@@ -208,13 +209,16 @@ class Counters:
             first_byte_us=_histogram(fields, "first_byte"),
         )
 
-    def backend_errors(self, slot: int, key: int) -> tuple[int, int, int, int]:
+    def backend_errors(self, slot: int, key: int) -> tuple[int, int, int, int, int]:
         """Return how often the backend `key` in this slot answered 5xx, how many of its requests came from monitors,
-        how often its response did not begin in time, and its part of the requests that were refused in a rush.
+        how often its response did not begin in time, its part of the requests that were refused in a rush, and how many
+        requests it left unanswered.
         """
         offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
-        fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_TIMEOUTS_END], offset, key)
-        return fields["status5"], fields["monitored"], fields[_TIMEOUTS], fields["refused"]
+        fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_ABANDONED_END], offset, key)
+        # A retry that repairs a closed connection costs the client nothing, but one after a timeout does
+        failed = max(fields["status0"] - fields["retries"], fields[_TIMEOUTS])
+        return fields["status5"], fields["monitored"], fields[_TIMEOUTS], fields["refused"], failed + fields[_ABANDONED]
 
     def backend_results(self, slot: int, key: int) -> tuple[int, int, int, int]:
         """Return how many requests to the backend `key` in this slot have ended, how many of its responses have begun,

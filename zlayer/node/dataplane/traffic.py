@@ -51,6 +51,7 @@ class TrafficReader:
                 monitored=previous.monitored + counts[2],
                 timeouts=previous.timeouts + counts[3],
                 refused=previous.refused + counts[4],
+                unanswered=previous.unanswered + counts[5],
             )
         self._idle, self._settled = idle, settled
         return tuple(traffic[key] for key in sorted(traffic))

@@ -211,5 +211,5 @@ async def test_a_monitoring_request_wakes_no_service_and_gets_a_200(plane: Plane
         assert [request.target for request in up.requests] == ["/healthz", "/"]
         key = backend_key(backend(up.port).allocation, up.port)
         slot = plane.counters.backend_keys()[key]
-        assert plane.counters.backend_errors(slot, key) == (0, 1, 0, 0)
+        assert plane.counters.backend_errors(slot, key) == (0, 1, 0, 0, 0)
     assert (plane.endpoint().held, plane.endpoint().own_errors) == (0, 0)

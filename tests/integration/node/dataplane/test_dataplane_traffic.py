@@ -52,6 +52,28 @@ def read(plane: DataPlane) -> Traffic:
     return traffic
 
 
+async def test_requests_without_a_response_are_reported(plane: Plane) -> None:
+    arrived = asyncio.Event()
+
+    async def answer(request: Message, writer: asyncio.StreamWriter) -> None:
+        if request.target == "/crash":
+            writer.close()
+        else:
+            arrived.set()
+
+    async with (
+        http_backend(answer) as up,
+        serving(plane, routing(plane.port, route(backend(up.port, name=WEB)))) as control_side,
+    ):
+        _, visitor = await asyncio.open_connection("127.0.0.1", plane.port)
+        visitor.write(b"GET /hangs HTTP/1.1\r\nHost: a\r\n\r\n")
+        await arrived.wait()
+        visitor.close()
+        await until(lambda: read(control_side).allocations == (AllocationTraffic(WEB, 1, unanswered=1),))
+        await get(plane.port, "/crash")
+        await until(lambda: read(control_side).allocations == (AllocationTraffic(WEB, 2, unanswered=2),))
+
+
 async def test_requests_errors_and_open_requests_are_reported_for_each_allocation(plane: Plane) -> None:
     release = asyncio.Event()
 
