@@ -38,7 +38,7 @@ def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
         shop.sql("insert into orders default values")
         shop.wait_until_uploaded(number=1)
 
-        server.deploy(shop.file(standby={}), timeout="5m")
+        server.deploy(shop.file(standby={"synchronous": False}), timeout="5m")
         server.wait(lambda: b'"streaming"' in server.api("GET", "/api/v1/standbys").body, "the standby", 120)
         assert shop.slots == ["zlayer_backup_offsite", "zlayer_standby"]
         assert shop.sql("select count(*) from pg_replication_slots", service="shop-db-standby/db") == "0"

@@ -25,7 +25,7 @@ from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, i
 from histories.steps import Step, has_moments
 from zlayer.model.storage.moments_core import format_utc
 
-STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
+STANDBY = {"plain": {}, "streaming": {"standby": {"synchronous": False}}, "copied": {"standby": {"every": "1m"}}}
 ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "volume rm", "node lost", "node rm")
 QUIET_S = 200.0
 WRITE_S = 1.0

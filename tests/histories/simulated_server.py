@@ -63,7 +63,7 @@ KEEP_S = 600.0  # of previews
 SERVER = NodeId("node-1")
 DATA = ("shop", "data")
 KEY = new_key(0.0)
-STANDBY = {"plain": "", "streaming": "standby: {}", "copied": "standby: {every: 1m}"}
+STANDBY = {"plain": "", "streaming": "standby: {synchronous: false}", "copied": "standby: {every: 1m}"}
 PARTS = Parts(("postgres:17", *(f"postgres:17-format{n + 1}" for n in range(MAX_FORMAT))), "app:1", "/srv/shared")
 DEPLOY_S = 600.0  # how long the deploy of an edit is followed
 

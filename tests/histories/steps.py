@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from histories.edits import EDITS, MAX_FORMAT
 
-KINDS = ("plain", "streaming", "copied")  # no standby, `standby: {}`, `standby: {every: 1m}`
+KINDS = ("plain", "streaming", "copied")  # no standby, an asynchronous one, `standby: {every: 1m}`
 
 
 class Step(NamedTuple):

@@ -117,7 +117,7 @@ def test_a_drain_keeps_the_database_until_its_standby_can_take_over(tmp_path: Pa
         server, worker = cluster.machines
         cluster.start()
         server.zlayer("node", "cordon", "node-2")
-        server.deploy(deployment("shop", db=database(tmp_path)))
+        server.deploy(deployment("shop", db=database(tmp_path, synchronous=False)))
         started = server.zlayer(*sql, "select pg_postmaster_start_time()").stdout
         worker.stop_server()
         server.zlayer("node", "undrain", "node-2")

@@ -266,7 +266,7 @@ class Story:
     async def takeover(self) -> None:
         await self.move_to_worker()
         site, data, worker = self.site, self.site.control.data, self.site.workers[-1]
-        await self.deploy(self.service, self._image, "standby: {}")
+        await self.deploy(self.service, self._image, "standby: {synchronous: false}")
         await until(lambda: any(one.state == "streaming" for one in data.standbys.list()), "a standby")
         await site.cause("power off", worker.name)
         await until(lambda: (worker.name,) not in site.cache.snapshot(site.tables.stats), "the node's silence")

@@ -51,7 +51,7 @@ services:
     volumes: [{name: data, target: /data}]
     placement: {nodes: [NODES]}
     update: {min_healthy_time: 0s}
-    standby: {}
+    standby: {synchronous: false}
 """
 DATA: VolumeKey = ("shop", "data")
 COPY: VolumeKey = ("shop-db-standby", "data")
@@ -275,7 +275,7 @@ async def test_the_last_copy_of_a_database_is_kept_and_can_take_over(tmp_path: P
         if change == "down":
             await cluster.admission.delete("shop")
         else:
-            text = TEXT.replace("NODES", "n2, n3").replace("    standby: {}\n", "")
+            text = TEXT.replace("NODES", "n2, n3").replace("    standby: {synchronous: false}\n", "")
             await cluster.admission.admit(parse(text, source="shop.yaml", limits=SpecLimits()).require())
         await until(standbys, lambda view: "may have the last copy" in view.problem)
         assert databases.rows[other, COPY] == {1}
@@ -300,7 +300,7 @@ async def test_a_standby_that_is_deployed_again_during_its_removal_is_built_agai
 
     async with streaming(tmp_path) as (cluster, databases, standbys, _, other):
         monkeypatch.setattr(Secrets, "remove", interrupt)
-        text = TEXT.replace("NODES", "n2, n3").replace("    standby: {}\n", "")
+        text = TEXT.replace("NODES", "n2, n3").replace("    standby: {synchronous: false}\n", "")
         await cluster.admission.admit(parse(text, source="shop.yaml", limits=SpecLimits()).require())
         await until(standbys, lambda _: has_paused.is_set())
         await deploy(cluster)
