@@ -15,6 +15,7 @@ from zlayer.model.deployment import ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.data import ExchangedVolume, TableRestored
+from zlayer.model.storage.database_logins import ADMIN
 from zlayer.model.storage.replication_slots import psql_command
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 from zlayer.node.agent import describe_table
@@ -56,8 +57,8 @@ async def run_command(
 async def with_columns(nodes: Nodes, replica: AllocationStatus, restored: TableRestored) -> TableRestored:
     """Return a table that was restored into this server, with its names as SQL needs them."""
     output = await run_command(nodes, replica, describe_table(restored.database, restored.table), {}, CHECKPOINT_S)
-    name, _, columns = output.removesuffix("\n").partition("\0")
-    return msgspec.structs.replace(restored, sql_name=name, columns=columns)
+    name, columns, user, *_ = (*output.removesuffix("\n").split("\0"), "", "")
+    return msgspec.structs.replace(restored, sql_name=name, columns=columns, has_owner_role=user == ADMIN)
 
 
 async def with_present_sizes(nodes: Nodes, spec: Service, exchanges: Iterable[ExchangedVolume]) -> Service:

@@ -21,6 +21,7 @@ from rig.security.issuer import MAIN, PULL_REQUEST, REQUEST_SECRET, Issuer
 from apps.app import NO_EXAMPLES, App, run_client
 from apps.images.publish import write_to_registry
 from apps.server import CLIENT_ADDRESS, COMMAND_LIMIT_S
+from zlayer.model.storage.database_logins import ADMIN
 from zlayer.node.runtime.protocol import CONTAINER_ID
 
 DATA_MB = 1000
@@ -328,7 +329,9 @@ class Previews(App):
     # -- the operator ----------------------------------------------------------------------------------------------
 
     def _sql(self, deployment: str, statement: str) -> str:
-        return self.server.type("exec", f"{deployment}/db", "--", "psql", "-qAtc", statement).strip()
+        return self.server.type(
+            "exec", f"{deployment}/db", "--", "psql", "-U", ADMIN, "-d", "shop", "-qAtc", statement
+        ).strip()
 
     def _list(self, *command: str) -> list[str]:
         return self.server.zlayer(*command, "-o", "name").stdout.split()

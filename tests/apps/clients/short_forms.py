@@ -21,6 +21,7 @@ from rig.instance import ROOT
 from apps.app import EXAMPLES, App, run_client
 from apps.images.publish import write_to_registry
 from apps.log_flood import check_log_flood
+from zlayer.model.storage.database_logins import ADMIN
 
 STAGING = "https://staging.example.com/"
 IMAGE_MB, UPGRADE_MB, KILLED_UPGRADE_MB = 200, 1024, 20
@@ -363,7 +364,7 @@ class Shop(WithoutCompose):
         return bool(re.search("(stays at|runs) PostgreSQL", events[-1]))
 
     def _sql(self, statement: str) -> str:
-        return self.run("db", "psql", "-qAtc", statement).strip()
+        return self.run("db", "psql", "-U", ADMIN, "-d", "shop", "-qAtc", statement).strip()
 
     def _major(self) -> int:
         return int(self._sql("show server_version_num")) // 10000

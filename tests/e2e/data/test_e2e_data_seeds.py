@@ -84,7 +84,8 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
         run, sql, seeds = partial(answer, node), partial(query, node), partial(list_seeds, node)
         run("deploy", str(file))
         subscribe = f"create subscription s connection 'password={REMOTE}' publication p with (connect = false)"
-        sql("shop", f"create table people as select '{EMAIL}' as email; create role clerk password 'own'; {subscribe}")
+        sql("shop", f"create table people as select '{EMAIL}' as email; create role clerk password 'own'")
+        run("db", "shell", "shop/db", "-U", "zlayer_admin", "-c", subscribe)
         assert "backup target add" in run("ship", str(file), "--preview", "a", code=1)
         with rest_server(node.base / "offsite", node.space.enter([])) as address:
             node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
@@ -101,7 +102,8 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
             assert "copied db from shop as of" in printed
             assert "the database shop_restored of db is left out" in printed
             assert sql("shop-preview-a", "select email from people") == "masked"
-            assert sql("shop-preview-a", "select rolname from pg_authid where rolpassword is not null") == "shop"
+            with_password = "select rolname from pg_authid where rolpassword is not null"
+            assert run("db", "shell", "shop-preview-a/db", "-U", "zlayer_admin", "-Atc", with_password) == "shop"
             assert sql("shop-preview-a", "select count(*) from pg_subscription") == "0"
             (first,) = seeds()
             folders = [node.data / "volumes" / name for name in (first, "shop-preview-a")]

@@ -13,6 +13,8 @@ import pytest
 from apps.images.publish import write_layout
 from rig.instance import Instance
 
+from zlayer.model.storage.database_logins import ADMIN
+
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 
 PASSWORD = "it's $1: #x/@"
@@ -102,11 +104,11 @@ def start(module_node: Instance, tmp_path: Path) -> Iterator[Callable[..., Datab
 
 def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]) -> None:
     old = start("source", "postgres:17", postgres=17)
-    old.ask(SOURCE)
-    old.ask("alter database old set timezone = 'Europe/Berlin'")
+    old.ask(SOURCE, "-U", ADMIN)
+    old.ask("alter database old set timezone = 'Europe/Berlin'", "-U", ADMIN)
 
     def export(*argv: str) -> bytes:
-        return old.succeed("exec", old.name, "--", *argv)
+        return old.succeed("exec", old.name, "--", "env", f"PGUSER={ADMIN}", *argv)
 
     db = start("shop", "postgres:17", postgres=17, env={"POSTGRES_PASSWORD": "$S:password"})
     db.ask("create table mine (n int); create role analyst login; create database queue")

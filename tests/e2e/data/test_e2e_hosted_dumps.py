@@ -15,6 +15,8 @@ from rig.data.postgres import write_postgres_image
 from rig.instance import Instance
 from rig.specs import deployment
 
+from zlayer.model.storage.database_logins import ADMIN
+
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 HOSTED = Path(__file__).parent / "hosted"
@@ -44,6 +46,7 @@ insert into notes values ('b', 'forged');
 table notes; table note_bodies;
 insert into orders (name) values ('of a tenant') returning id; table totals;"""
 SUPERUSERS = "select rolname from pg_roles where rolsuper"
+AS_ADMIN = ("-U", ADMIN)
 SECURED = b"""create table a (n int); insert into a values (1), (2);
 alter table a enable row level security; create policy first on a using (n = 1);
 """
@@ -86,7 +89,7 @@ def source(module_node: Instance) -> Database:
     db = start(module_node, "source", 16)
     db.succeed("exec", db.name, "--", "sh", "-ec", VAULT)
     for provider in LOGINS:
-        db.ask((HOSTED / f"{provider}.sql").read_text() + (HOSTED / "app.sql").read_text())
+        db.ask((HOSTED / f"{provider}.sql").read_text() + (HOSTED / "app.sql").read_text(), *AS_ADMIN)
     return db
 
 
@@ -106,7 +109,7 @@ def export_by_laptop(laptop: Database, source: Database, *options: str) -> bytes
     """Run the laptop's pg_dump in the source's network."""
     files, network = (db.node.replicas(db.name)[0]["pid"] for db in (laptop, source))
     enter = ["nsenter", f"--target={files}", "--mount", "--pid", f"--net=/proc/{network}/ns/net"]
-    argv = [*enter, "/usr/lib/postgresql/18/bin/pg_dump", "-h", "127.0.0.1", "-U", "source", *options]
+    argv = [*enter, "/usr/lib/postgresql/18/bin/pg_dump", "-h", "127.0.0.1", *AS_ADMIN, *options]
     done = subprocess.run(argv, capture_output=True, timeout=300)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -117,23 +120,24 @@ def export_by_laptop(laptop: Database, source: Database, *options: str) -> bytes
 @pytest.mark.parametrize("provider", LOGINS)
 def test_a_loaded_database_works_like_its_source(source, target, request, provider: str, form: str) -> None:
     (owner, tenant), user = LOGINS[provider], target.name.partition("/")[0]
-    dump = source.succeed("exec", source.name, "--", "pg_dump", f"--format={form}", provider)
+    dump = source.succeed("exec", source.name, "--", "pg_dump", *AS_ADMIN, f"--format={form}", provider)
     if provider == "supabase":
         options = re.search(r"`pg_dump (.*?)`", target.refuse(dump))[1].split()
         options += [f"--format={form}"] * (user == "shop18")  # version 16 cannot read a later version's archive
         dump = export_by_laptop(request.getfixturevalue("laptop"), source, *options, provider)
     loaded = target.type("db", "load", target.name, "--yes", piped=dump)
-    assert (loaded.returncode, f"connect as {tenant}" in loaded.stderr.decode()) == (0, True), loaded.stderr
+    assert (loaded.returncode, f"connect as {tenant}" in loaded.stderr.decode()) == (0, owner != tenant), loaded.stderr
     if b"a login" in loaded.stderr:
         give_login(target, loaded.stderr.decode())
-    source.ask(f'drop database if exists trial; create database trial template {provider} owner "{owner}"')
+    source.ask(f'drop database if exists trial; create database trial template {provider} owner "{owner}"', *AS_ADMIN)
     later = ("create table later (n int);", "select count(*) from later;") if owner != tenant else ("", "")
-    for statements, there, here in ((AS_APP + later[0], owner, user), (AS_TENANT + later[1], tenant, tenant)):
+    login = user if owner == tenant else tenant
+    for statements, there, here in ((AS_APP + later[0], owner, user), (AS_TENANT + later[1], tenant, login)):
         assert target.ask(statements, "-At", "-U", here) == source.ask(statements, "-At", "-U", there, "-d", "trial")
-    assert target.ask(SUPERUSERS, "-At") == user
+    assert target.ask(SUPERUSERS, "-At") == ADMIN
     if form == "custom":  # a backup of the result can be restored
         copy = "createdb again && pg_dump -Fc | pg_restore --exit-on-error -d again && dropdb again"
-        target.succeed("exec", target.name, "--", "sh", "-c", copy)
+        target.succeed("exec", target.name, "--", "env", f"PGUSER={ADMIN}", f"PGDATABASE={user}", "sh", "-c", copy)
 
 
 @pytest.mark.long

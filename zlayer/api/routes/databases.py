@@ -59,7 +59,7 @@ async def load_dump(
     """Replace the application's database by a dump (the body), as a restore does. If that fails, nothing changes.
 
     The dump may be compressed by gzip. The server's accounts and other databases stay. `row_security` in the answer
-    names policies that the service's superuser bypasses. With `accepts_losses=false`, such a dump is refused until
+    names policies that do not restrict the service's user. With `accepts_losses=false`, such a dump is refused until
     a restricted role can log in.
     """
     await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {}, read_given_up(delete_files))

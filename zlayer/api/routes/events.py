@@ -18,6 +18,8 @@ from zlayer.base.redact import HIDDEN, hide_options
 from zlayer.config import ApiLimits
 from zlayer.control import find_error_line, with_cache_result
 from zlayer.errors import InvalidError, NotFoundError, UnreachableError
+from zlayer.model.databases.extensions import advise_on_extension, find_refused_extension
+from zlayer.model.databases.owner_role import is_postgres_line
 from zlayer.model.history import MONTH_S, HistoryView
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import Decision
@@ -71,8 +73,12 @@ async def explain(
     view = msgspec.structs.replace(view, log=lines[-_LINES:], error_line=find_error_line(lines))
     view = hide_secrets(view, await _secret_values(view, deps))
     deployment = view.target.partition("/")[0]
-    if deps.admission.find_record(deployment.lower()) is None:  # the target is a URL
+    record = deps.admission.find_record(deployment.lower())
+    if record is None:  # the target is a URL
         return view
+    databases = [f"{deployment}/{name}" for name, one in record.spec.services.items() if is_postgres_line(one)]
+    if databases and view.state != "ok" and (extension := find_refused_extension(lines)):
+        view = msgspec.structs.replace(view, fix=f"{advise_on_extension(extension, databases)}. Then: {view.fix}")
     return msgspec.structs.replace(view, way_back=await find_way_back(deps, deployment))
 
 

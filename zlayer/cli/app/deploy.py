@@ -31,6 +31,7 @@ from zlayer.client.api_client import ApiClient, deployment_path, service_path
 from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
+from zlayer.model.databases.extensions import advise_on_extension, find_refused_extension
 from zlayer.model.decision import Decision
 from zlayer.model.exits import INIT_STEP
 from zlayer.model.job_api import RunDetails
@@ -38,6 +39,7 @@ from zlayer.model.problems import ProblemList
 from zlayer.model.why import WhyView
 
 LOG_LINES = 20
+SEARCHED_LINES = 200  # for an error that a traceback follows
 WHY_S = 5.0
 CRASH_LOG_S = 600
 MAX_EVENTS = 1000
@@ -183,7 +185,7 @@ def _print_late_crashes(client: ApiClient, ready: DeploymentProgress) -> None:
                 continue
             print_error_line(f"{slashed_name(crashed.name)}: {crashed.exit_reason}")
             query = {"allocation": crashed.allocation, "since_s": str(CRASH_LOG_S)}  # includes earlier attempts
-            _print_log_end(client, service_path(name, service.name, "/logs"), query, print_error_line)
+            _print_log_end(client, name, service.name, query, print_error_line)
             _print_error(client, crashed, print_error_line)
 
 
@@ -383,9 +385,7 @@ class _JobLogs:
             if run is not None and run.id not in self._shown:
                 self._shown.add(run.id)
                 self._print_line(f"{name}/{job.name}/{run.run} failed")
-                _print_log_end(
-                    self._client, service_path(name, job.name, "/logs"), {"instance": str(run.run)}, self._print_line
-                )
+                _print_log_end(self._client, name, job.name, {"instance": str(run.run)}, self._print_line)
 
     def _read_failed(self, job: str) -> list[RunDetails]:
         with contextlib.suppress(ZlayerError):  # a roll-back may have removed the job
@@ -411,17 +411,35 @@ def _print_error(client: ApiClient, replica: ReplicaView, print_line: Callable[[
 def _print_log(client: ApiClient, deployment: str, replica: ReplicaView, print_line: Callable[[str], None]) -> None:
     if replica.started_at is None and not _has_exited(replica):
         return  # the replica's process never ran, so it has no log
-    path = service_path(deployment, service_of(replica), "/logs")
-    _print_log_end(client, path, {"allocation": replica.allocation}, print_line)
+    _print_log_end(client, deployment, service_of(replica), {"allocation": replica.allocation}, print_line)
 
 
-def _print_log_end(client: ApiClient, path: str, query: dict[str, str], print_line: Callable[[str], None]) -> None:
+def _print_log_end(
+    client: ApiClient, deployment: str, service: str, query: dict[str, str], print_line: Callable[[str], None]
+) -> None:
     try:
-        raw = client.raw("GET", path, query={"lines": LOG_LINES, **query})
+        raw = client.raw("GET", service_path(deployment, service, "/logs"), query={"lines": SEARCHED_LINES, **query})
     except ZlayerError as exc:
         print_line(f"  its log cannot be read: {exc}")
         return
-    lines = raw.decode(errors="replace").splitlines()
+    searched = raw.decode(errors="replace").splitlines()
+    lines = searched[-LOG_LINES:]
     print_line(f"  last {len(lines)} lines of its log:" if lines else "  its log is empty")
     for line in lines:
         print_line(f"  | {line}")
+    if (extension := find_refused_extension(searched)) and (databases := _list_postgres(client, deployment)):
+        print_line(f"  {advise_on_extension(extension, databases)}")
+
+
+def _list_postgres(client: ApiClient, deployment: str) -> list[str]:
+    """Return the deployment's PostgreSQL servers, each as DEPLOYMENT/SERVICE."""
+    from zlayer.model.storage.data import DatabaseCommands  # slow to import, and rarely needed
+
+    names = []
+    with contextlib.suppress(ZlayerError):  # the log is shown already
+        for service in client.get(deployment_path(deployment, "/status"), DeploymentProgress).services:
+            with contextlib.suppress(ZlayerError):  # it is no database
+                database = client.get(service_path(deployment, service.name, "/database"), DatabaseCommands)
+                if database.engine == "postgres" and service.rtype == "service" and service.endpoints:
+                    names.append(f"{deployment}/{service.name}")
+    return names

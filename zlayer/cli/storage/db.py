@@ -59,6 +59,7 @@ def shell(service: Target, arguments: tuple[str, ...]) -> int:
     Examples:
       zlayer db shell shop/db
       echo 'select count(*) from orders' | zlayer db shell shop/db
+      zlayer db shell shop/db -U zlayer_admin
       zlayer db shell shop/cache -- dbsize
     """
     words = arguments[1:] if arguments[:1] == ("--",) else arguments
@@ -121,7 +122,8 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
 
     A dump is SQL, an archive of pg_dump or mongodump, or an RDB file, each also compressed by gzip. It may have another
     database's name. The application's user gets the objects of unknown owners. In PostgreSQL, roles with grants or
-    policies are created without a login, and a dump with row security needs --yes until such a role has one.
+    policies are created without a login, and a dump whose row security does not restrict the application's user needs
+    --yes until such a role has one.
 
     \b
     Examples:

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator
 
 from zlayer.model.storage.data import TableRestored, restored_name
-from zlayer.model.storage.database_logins import connection_of
+from zlayer.model.storage.database_logins import ADMIN, connection_of
 
 _STRICT = ("-1", "-v", "ON_ERROR_STOP=1")
 
@@ -18,8 +18,10 @@ def advise_table(name: str, restored: TableRestored, at: str) -> Iterator[str]:
     if not table:  # the server is older
         return
 
+    login = ("-U", ADMIN) if restored.has_owner_role else ()
+
     def shell(database: str, *options: str) -> str:
-        return shlex.join(("zlayer", "db", "shell", name, "--", "-d", _connection(database), *options))
+        return shlex.join(("zlayer", "db", "shell", name, "--", *login, "-d", _connection(database), *options))
 
     reading = shell(copy, "-c", f"copy {table} ({columns}) to stdout")
     present = f"select {columns} from {table}"  # noqa: S608 - PostgreSQL has quoted the names
@@ -33,7 +35,7 @@ def advise_table(name: str, restored: TableRestored, at: str) -> Iterator[str]:
     yield f"add its rows to the present table: {reading} | {adding}"
     yield "  that adds the missing rows, and changes none; rows that a cascade has deleted are in other tables"
     deployment, _, service = name.partition("/")
-    options = shlex.join(("--strict-names", "--table", table, "-d", _connection(restored.database)))
+    options = shlex.join((*login, "--strict-names", "--table", table, "-d", _connection(restored.database)))
     script = f'PGUSER="${{PGUSER:-${{POSTGRES_USER:-postgres}}}}" pg_dump {options} || echo "pg_dump has failed;"'
     dumping = shlex.join(("zlayer", "exec", f"{restored_name(deployment)}/{service}", "--", "sh", "-c", script))
     yield (

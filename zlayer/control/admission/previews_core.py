@@ -13,6 +13,7 @@ from zlayer.config import Config
 from zlayer.control.admission.caller_limits_core import refuse_proxy_headers
 from zlayer.control.admission.outside_names_core import find_outside_names, repository_of
 from zlayer.errors import ConflictError, ForbiddenError
+from zlayer.model.databases.postgres import SET_PASSWORD
 from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.deployment import (
     PRODUCTION,
@@ -51,11 +52,9 @@ _MORE_CONTAINERS = 5  # than production has services and parallel runs
 # and is done before the server's clients start. The arguments are the check itself.
 _SET_PASSWORD = f"""\
 if [ -e "$PGDATA/{SEED_MARK}" ]; then (
-{POSTGRES_LOGIN}WANTED=$(setting POSTGRES_PASSWORD) psql --no-psqlrc -qw -v ON_ERROR_STOP=1 -d postgres <<'end'
-set log_statement = none; set log_min_duration_statement = -1;
+{POSTGRES_LOGIN}WANTED=$(setting POSTGRES_PASSWORD) psql -Xqw -v ON_ERROR_STOP=1 -v user="$app_user" -d postgres <<'end'
 \\set wanted `printf %s "$WANTED"`
-alter role current_user password :'wanted';
-end
+{SET_PASSWORD}end
 ) && rm "$PGDATA/{SEED_MARK}" || exit 1; fi
 exec "$@"
 """

@@ -28,6 +28,7 @@ from zlayer.errors import ConflictError, UnreachableError, ZlayerError
 from zlayer.link import LogRequest
 from zlayer.link.work import ContainerRef, FindSecret, RemoveVolume, TransferDatabases
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases.owner_role import LIFT_OWNERS, restrict_owners
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.jobs import RunRecord
@@ -135,7 +136,12 @@ class SeedMaking:
         await self._copies.place(seed, service)
         await self._parts.restores.load_dump(self._backup, raw)
         if recipe.job is not None:
+            server = await self._wait_until_ready(raw.name, service)
+            lifted = await run_command(nodes, server, LIFT_OWNERS, {}, START_S)  # no policy may hide rows from the job
             await self._prepare(with_job(raw, recipe, recipe.job, self._password, usable), recipe.job)
+            if lifted:
+                server = await self._wait_until_ready(raw.name, service)
+                await run_command(nodes, server, restrict_owners(lifted), {}, START_S)
         source, target = [await self._wait_until_ready(one.name, service) for one in (raw, seed)]
         await run_command(nodes, source, STRIP, {}, START_S)
         await run_command(nodes, target, BEGIN, {}, START_S)

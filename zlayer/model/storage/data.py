@@ -383,6 +383,7 @@ class TableRestored(msgspec.Struct, frozen=True, kw_only=True):
     rows: int
     sql_name: str = ""  # SCHEMA.TABLE, quoted as SQL needs it
     columns: str = ""  # the same for the list of its columns, except generated ones
+    has_owner_role: bool = False  # the app's user is no superuser, so row security may hide rows from it
 
 
 class ExchangedVolume(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,13 +22,24 @@ for folder in /usr/lib/postgresql/*/bin; do newest=$folder:$newest; done  # Debi
 PATH=$PATH:$newest
 """
 
+# The superuser of data whose app has an owner role (databases/owner_role.py). Such data has a file of this name.
+ADMIN = "zlayer_admin"
+NEW_DATA_MARK = "# zlayer removes this line when the app has its own role"  # in postgresql.conf
+
 # The running server has written its port into the fourth line of postmaster.pid
-POSTGRES_LOGIN = f"""\
+POSTGRES_APP_LOGIN = f"""\
 {SETTING}{POSTGRES_TOOLS}PGUSER=${{PGUSER:-$(setting POSTGRES_USER)}}
 PGUSER=${{PGUSER:-$(cat "$DB_USERNAME_FILE" 2>/dev/null)}}  # Immich
 PGPASSWORD=${{PGPASSWORD:-$(setting POSTGRES_PASSWORD)}}
 PGPORT=${{PGPORT:-$(sed -n 4p "$PGDATA/postmaster.pid" 2>/dev/null)}}
 export PGUSER="${{PGUSER:-postgres}}" PGPASSWORD PGPORT
+app_user=$PGUSER
+"""
+
+# The same for a superuser. A base backup of new data may lack the file, although its log creates the role.
+POSTGRES_LOGIN = f"""\
+{POSTGRES_APP_LOGIN}if [ -e "$PGDATA/{ADMIN}" ] || {{ grep -qsx '{NEW_DATA_MARK}' "$PGDATA/postgresql.conf" &&
+    psql -Xw -U {ADMIN} -d postgres -c ''; }} </dev/null >/dev/null 2>&1; then PGUSER={ADMIN}; fi
 """
 
 # `ask ARGUMENTS` runs psql in $ask_database up to its first error, also while the app holds every connection. An app

@@ -23,6 +23,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Ph
 from zlayer.model.deployment import Service
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.edge.routing import RoutingApplied
+from zlayer.model.editions import KNOWN
 from zlayer.model.fencing_core import has_fence, has_streaming_standby
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
 from zlayer.model.image import NeededImage, services_by_image
@@ -166,6 +167,7 @@ class Agent:
         self._routing.can_serve = self._can_serve
         self._stats.has_direct = self._routing.connections.has_open
         self._repair = NetworkRepair(network, self._replicas, events, clock, config.network)
+        self._edition = KNOWN.newest  # until the first orders
         self._services = NodeServices(
             node=node.id,
             node_name=node.name,
@@ -182,6 +184,7 @@ class Agent:
             dns=self._dns,
             routing=self._routing,
             replicas=self,
+            edition=lambda: self._edition,
         )
         self.logs = ServiceLogs(
             self._services.states, lambda: (replica.state for replica in self._replicas.values()), clock
@@ -463,6 +466,7 @@ class Agent:
     async def _follow_orders(self) -> None:
         await self._fence.register(self._upstream.register, is_fenced=self._needs_fence())
         async for orders in self._upstream.orders(self._node.id):
+            self._edition = orders.edition.edition
             self._apply_orders(orders)
             self._fence.note_edition(orders.edition.edition)
             # An older server sends no service names, which does not mean that there are no services

@@ -100,6 +100,7 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     dns: NodeDns
     routing: ReplicaRouting
     replicas: NodeReplicas
+    edition: Callable[[], int]  # the cluster's
     # By deployment and service: the revision that last answered here, and the status. A 5xx: it fails deploys
     answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}
     # An allocation for each kill for lack of memory that the history has not taken yet

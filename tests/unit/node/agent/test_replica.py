@@ -33,6 +33,7 @@ from zlayer.model.deployment import (
     Volume,
 )
 from zlayer.model.edge.traffic import RecentLatency
+from zlayer.model.editions import KNOWN
 from zlayer.model.ids import AllocationId, NodeId, container_id
 from zlayer.model.image import LayerProgress
 from zlayer.model.network import Policy
@@ -130,6 +131,7 @@ class Machine:
         states = StateFolder(self.folder / "allocations", self.folder / "logs")
         loaded = states.load()
         services = NodeServices(
+            edition=lambda: KNOWN.newest,
             node=NodeId("n"),
             node_name="n",
             config=self.config,

@@ -23,6 +23,7 @@ from zlayer.node.agent.container.host_access import (
     check_rehearsal,
     first_user_id,
 )
+from zlayer.node.agent.container.postgres_share import list_share_files
 from zlayer.node.agent.container.zone_file import list_zone_files
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import image_volume_mounts
@@ -120,6 +121,7 @@ def build_container_spec(
         inline_files=(
             *_inline_files(service, secrets, ReferenceValues(node_env, secrets, where)),
             *list_zone_files(service, env, image.layers),
+            *list_share_files(service, dict(process.env), image.layers, services.edition()),
         ),
         mounts=(*image_mounts, *(_with_owner(mount, image) for mount in mounts)),
         shm_bytes=service.shm_size_bytes,

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_APP_LOGIN, POSTGRES_LOGIN, SETTING
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.data.dumps_core import (
     LOCK_WAIT,
@@ -44,8 +44,12 @@ _PRINT = r"printf '%s\0'"
 
 
 def with_postgres(script: str, *arguments: str) -> tuple[str, ...]:
-    """Return the command that runs a script with the login and the application's database in libpq's variables."""
+    """Return the command that runs a script with a superuser and the application's database in libpq's variables."""
     return ("sh", "-c", POSTGRES_LOGIN + OWN_DATABASE + script, "sh", *arguments)
+
+
+def _as_postgres_app(script: str) -> tuple[str, ...]:
+    return ("sh", "-c", POSTGRES_APP_LOGIN + OWN_DATABASE + script, "sh")
 
 
 def with_mysql(script: str, *arguments: str) -> tuple[str, ...]:
@@ -58,7 +62,7 @@ def open_prompt(engine: Engine, command: Sequence[str]) -> tuple[str, ...]:
     service, which may contain the password."""
     match engine:
         case "postgres":
-            return with_postgres('exec psql "$@"')
+            return _as_postgres_app('exec psql "$@"')  # the app must own what is created there
         case "mysql":
             options = '--user="$user" --default-character-set=utf8mb4 ${database:+"--database=$database"}'
             return with_mysql(f'exec "$client" {options} "$@"')
@@ -85,7 +89,7 @@ def print_login(engine: Engine, command: Sequence[str]) -> tuple[str, ...]:
     """Return the command that prints the application's user, password, database and port, each followed by a NUL."""
     match engine:
         case "postgres":
-            return with_postgres(f'{_PRINT} "$PGUSER" "$PGPASSWORD" "$PGDATABASE" "${{PGPORT:-5432}}"')
+            return _as_postgres_app(f'{_PRINT} "$PGUSER" "$PGPASSWORD" "$PGDATABASE" "${{PGPORT:-5432}}"')
         case "mysql":
             port = '"$("$client" --user="$user" -NBe "select @@port" || echo 3306)"'
             own = '[ -z "$(either USER)" ] || user=$(either USER) password=$(either PASSWORD)'

@@ -8,8 +8,9 @@ import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 
 from zlayer.errors import DataBackupError, InvalidError
+from zlayer.model.databases.owner_role import LIFT_OWNERS, hand_over, restrict_owners
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.storage.data import QUERY_FAILED, QUERY_NOT_TRUE, DataPart, RestoreRequest, SourceLogin
+from zlayer.model.storage.data import GLOBALS, QUERY_FAILED, QUERY_NOT_TRUE, DataPart, RestoreRequest, SourceLogin
 from zlayer.node.agent.data.container_command import (
     CommandFailedError,
     CommandMissingError,
@@ -36,6 +37,7 @@ from zlayer.node.runtime import Runtime
 READY_S = 300.0  # a new database server creates its first files in this time
 READY_EVERY_S = 0.5
 COMMAND_S = 60.0
+REFUSED = "the new database server refused a command"
 
 
 class DumpLoad:
@@ -56,8 +58,13 @@ class DumpLoad:
         backup = request.backup
         if problem := await wait_for_server(self._runtime, self._container, backup.method, READY_S):
             raise DataBackupError("the new database server did not start in time", why=problem)
+        lifted = ""
         for load in load_commands(backup.method, backup.parts, self._password):
             await self._load(load)
+            if load.part is not None and load.part.file == GLOBALS:
+                lifted = await self._run(LIFT_OWNERS, REFUSED)
+        if lifted:
+            await self._run(restrict_owners(lifted), REFUSED)
         found = await self.check(backup.method, backup.parts, request.query, is_proof=request.is_proof)
         if not request.is_proof and (command := update_statistics(backup.method)):
             with contextlib.suppress(CommandFailedError):  # autovacuum does it later
@@ -85,11 +92,12 @@ class DumpLoad:
         if kind == "p":
             why, fix = "its rows are in its partitions", "name a partition, or write --beside in place of --table"
             raise InvalidError(f"the table {table} cannot be restored alone", why=why, fix=fix)
+        await self._run(hand_over(f"{part.name}_restored"), failure)
         return int(rows)
 
     async def _load(self, load: Load) -> None:
         if load.part is None:
-            await self._run(load.argv, "the new database server refused a command")
+            await self._run(load.argv, REFUSED)
             return
         failure = f"{load.part.name} was not restored"
         try:

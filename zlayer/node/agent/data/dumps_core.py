@@ -8,10 +8,18 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
+from zlayer.model.databases.owner_role import ADD_ADMIN
 from zlayer.model.databases.recognition import find_engine
 from zlayer.model.deployment import BackupMethod, ImageSpec, Service
 from zlayer.model.storage.data import GLOBALS, DataPart
-from zlayer.model.storage.database_logins import POSTGRES_ASK, POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
+from zlayer.model.storage.database_logins import (
+    ADMIN,
+    POSTGRES_ASK,
+    POSTGRES_LOGIN,
+    SETTING,
+    connection_of,
+    read_requirepass,
+)
 
 # Names that servers create: in the data folder, and where the log or a tablespace has its own volume
 _DATABASE_FILE = re.compile(
@@ -100,11 +108,14 @@ psql --no-psqlrc -q -d "$1" >/dev/null
 _QUOTED = re.compile(r'"(?:[^"]|"")+"')
 _TABLE = re.compile(rf'(?:({_QUOTED.pattern}|[^."]+)\.)?({_QUOTED.pattern}|[^"]+)')
 # The roles of a backup have the passwords of that time, which would lock the next commands out
-_KEEP_LOGIN = (
-    *("-c", "create temp table login as select rolpassword from pg_authid where rolname = current_user"),
-    *("-f", "-"),
-    *("-c", "update pg_authid set rolpassword = (select rolpassword from login) where rolname = current_user"),
-)
+_LOAD_ROLES = f"""\
+{POSTGRES_LOGIN}{ADD_ADMIN}roles=$(cat)
+case $roles in *"ALTER ROLE {ADMIN} WITH SUPERUSER"*) add_admin || exit ;; esac
+printf '%s\\n' "create temp table login as select oid, rolpassword from pg_authid
+    where rolname in (current_user, :'user');" "$roles" \\
+    "update pg_authid set rolpassword = login.rolpassword from login where login.oid = pg_authid.oid;" |
+psql --no-psqlrc -q -d postgres -v user="$app_user" -f -
+"""  # noqa: S608 - only constants
 # The dump replaces all accounts. MariaDB's image has generated one for its health check, with a new password.
 KEEP_HEALTH_CHECK = """\
 /*M!100400 create temporary table mysql.kept select * from mysql.global_priv where user = 'healthcheck' */;"""
@@ -148,7 +159,7 @@ prepare counting from @counting; execute counting"""
 # The database of the official image's variables, in which the application's tables are
 OWN_DATABASE = """\
 PGDATABASE=${PGDATABASE:-$(setting POSTGRES_DB)}
-export PGDATABASE="${PGDATABASE:-$PGUSER}"
+export PGDATABASE="${PGDATABASE:-$app_user}"
 """
 
 
@@ -294,11 +305,11 @@ def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[
 
 
 def describe_table(database: str, table: str) -> tuple[str, ...]:
-    """Return the command that prints the quoted name of a table in `DATABASE_restored`, a NUL, and the list of the
-    columns that take values."""
+    """Return the command that prints the quoted name of a table in `DATABASE_restored`, the list of the columns that
+    take values, and the session's user, with NULs between them."""
     query = f"""select format('%I.%I', nspname, relname), (select string_agg(quote_ident(attname), ', ' order by attnum)
     from pg_attribute a where attrelid = c.oid and attnum > 0 and not attisdropped
-    and coalesce(to_json(a)->>'attgenerated', '') = '')
+    and coalesce(to_json(a)->>'attgenerated', '') = ''), current_user
     from pg_class c join pg_namespace n on n.oid = relnamespace where c.oid = {_table_oid(table)}"""  # noqa: S608
     return _postgres("psql", "--no-psqlrc", "-qAtz", "-d", connection_of(f"{database}_restored"), "-c", query)
 
@@ -380,7 +391,7 @@ def _postgres_dumps(databases: Iterable[str]) -> tuple[Dump, ...]:
 
 def _postgres_load(part: DataPart) -> Load:
     if part.file == GLOBALS:  # creating the role that the new server already has fails
-        return Load(part, _psql(*_KEEP_LOGIN), may_fail=True)
+        return Load(part, ("sh", "-c", _LOAD_ROLES), may_fail=True)
     other = "template1" if part.name == "postgres" else "postgres"  # no server drops a database that is connected
     argv = _postgres("pg_restore", "--clean", "--if-exists", "--create", "-d", other)
     return Load(part, argv, fallback=_postgres("sh", "-c", _LOAD_WITH_SEARCH_PATH, "sh", other))

@@ -12,6 +12,7 @@ import msgspec
 
 from zlayer.base.aio import cancel_and_wait
 from zlayer.errors import DataBackupError, InvalidError
+from zlayer.model.databases.owner_role import LIFT_OWNERS, hand_over, restrict_owners
 from zlayer.model.storage.data import DumpLoaded
 from zlayer.model.storage.dump_formats_core import (
     GZIP,
@@ -66,6 +67,7 @@ class ForeignLoad:
         self._new = new
         self._command = command
         self._archive_head = bytearray()
+        self._lifted = ""  # the output of LIFT_OWNERS
 
     async def run(self, chunks: AsyncIterator[bytes]) -> DumpLoaded:
         """Load the dump, and return what the server has then. Raises InvalidError, DataBackupError."""
@@ -79,6 +81,8 @@ class ForeignLoad:
             if self._engine == "mongodb":
                 return await self._load_collections(pieces)
             await self._copy_accounts()
+            if self._engine == "postgres":
+                self._lifted = await self._run(LIFT_OWNERS, NOT_LOADED)
             await self._run(commands.empty_database(self._engine), "the new database server refused a command")
             templates = (
                 await self._with_tables(self._new, await self._list_postgres(self._new))
@@ -189,6 +193,7 @@ class ForeignLoad:
                 raise InvalidError("the dump has several databases", why=why, fix="export only one: pg_dump DATABASE")
             await self._run(commands.rename_to_application(loaded[0]), NOT_LOADED)
             sizes[own], loaded = sizes[loaded[0]], [own]
+        await self._run(hand_over(own), NOT_LOADED)
         await self._analyze(update_statistics("postgres"))
         others = [name for name in await self._list_postgres(self._present) if name not in (*loaded, *templates)]
         await self._block_writes(in_use := await self._with_tables(self._present, others))
@@ -198,6 +203,8 @@ class ForeignLoad:
         await self._copy(*commands.copy_settings())
         if self._archive_head:
             await self._run(commands.apply_settings(await self._read_definitions()), NOT_LOADED)
+        if self._lifted:
+            await self._run(restrict_owners(self._lifted), NOT_LOADED)
         await self._run(roles.drop_unused_placeholders(), NOT_LOADED)
         security = await self._run(roles.print_row_security(own), NOT_LOADED)
         await self._copy_accounts(is_last=True)

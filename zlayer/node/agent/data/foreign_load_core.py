@@ -32,7 +32,7 @@ from zlayer.node.agent.data.dumps_core import (
     with_mongodb,
 )
 
-PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE"'
+PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE" -v user="$app_user"'
 # The image's scripts may have created tables and further databases
 _EMPTY_POSTGRES = f"""exec {PSQL} -d template1 <<'end'
 select format('drop database %I', datname) from pg_database where not datistemplate \\gexec

@@ -12,6 +12,8 @@ from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.disk_space import read_disk_space
 from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, DataBackupError
+from zlayer.model.databases.owner_role import LIFT_OWNERS, add_admin, restrict_owners
+from zlayer.model.storage.database_logins import ADMIN
 from zlayer.model.storage.major_upgrades import DataFolder, DataFolders, Transferred
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.data import upgrade_core as commands
@@ -26,6 +28,8 @@ from zlayer.node.agent.volumes.volume_content import open_volume
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.runtime import Runtime
+
+_NO_ROLES = "the roles were not loaded"
 
 Answer = TypeVar("Answer")
 
@@ -58,6 +62,8 @@ class NodeUpgrades:
         """Replace all roles and databases of the server in the container `target` by those in `source`, and compare the
         rows of each table. `is_trial`: copy only the definitions. Raises ConflictError, DataBackupError."""
         old = await self._ask(source, commands.describe_server(), commands.ServerFacts, "the old server")
+        if old.login == ADMIN:
+            await run_command(self._runtime, target, add_admin(), _NO_ROLES)
         new = await self._ask(target, commands.describe_server(), commands.ServerFacts, "the new server")
         if obstacle := commands.find_obstacle(old, new, is_trial=is_trial):
             raise ConflictError(obstacle[0], fix=obstacle[1])
@@ -65,7 +71,8 @@ class NodeUpgrades:
             roles = b"".join([piece async for piece in dump.read()])
             await dump.finish("the roles were not dumped")
         await self._run_script(target, commands.EMPTY_SERVER.encode(), "the new server was not emptied")
-        await self._run_script(target, commands.adapt_roles(roles, old), "the roles were not loaded")
+        await self._run_script(target, commands.adapt_roles(roles, old), _NO_ROLES)
+        lifted = await run_command(self._runtime, target, LIFT_OWNERS, _NO_ROLES)
         rows: list[int] = []
         async with self._guard.at(self._paths.volumes).guarding(Demand("the copy of the databases")):
             for database in old.databases:
@@ -73,6 +80,9 @@ class NodeUpgrades:
                     await self._copy_database(source, target, database, is_trial=True)
                 else:
                     rows += await self._copy_and_compare(source, target, database)
+        if lifted:
+            restricting = restrict_owners(lifted, is_from_before_16=old.major < 16)
+            await run_command(self._runtime, target, restricting, _NO_ROLES)
         return Transferred(tables=len(rows), rows=sum(rows))
 
     async def _copy_and_compare(self, source: str, target: str, database: str) -> Sequence[int]:

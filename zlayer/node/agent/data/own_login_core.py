@@ -17,23 +17,27 @@ from zlayer.node.agent.data.dumps_core import CHECKER, MAX_PACKET, Load, last_co
 _POSTGRES = f"""\
 {POSTGRES_LOGIN}set -e
 old=$1 from=$2 to=${{PGDATABASE:-$(setting POSTGRES_DB)}} is_dumped=false
-to=${{to:-$PGUSER}}
+to=${{to:-$app_user}}
 shift 2
 sql() {{
-  PGDATABASE=$1 psql --no-psqlrc -q -v ON_ERROR_STOP=1 -v old="$old" -v from="$from" -v to="$to" -v is_dumped=$is_dumped
+  PGDATABASE=$1 psql --no-psqlrc -q -v ON_ERROR_STOP=1 -v old="$old" -v from="$from" -v to="$to" \\
+    -v is_dumped=$is_dumped -v user="$app_user"
 }}
 for name; do
   [ "$name" != "$to" ] || is_dumped=true
   sql "$name" <<'end'
-select format('reassign owned by %I to current_user', rolname) from pg_roles
-where rolname = :'old' and rolname <> current_user \\gexec
-select format('alter role current_user in database %I set search_path = "$user", %I, public', current_database(), nspname)
-from pg_namespace where nspname = :'old' and nspname <> current_user \\gexec
+select format('reassign owned by %I to %I', rolname, :'user') from pg_roles
+where rolname = :'old' and rolname <> :'user' \\gexec
+select format('alter role %I in database %I set search_path = "$user", %I, public', :'user', current_database(), nspname)
+from pg_namespace where nspname = :'old' and nspname <> :'user' \\gexec
 end
 done
 sql template1 <<'end'
 select format('alter role %I nologin password null', rolname) from pg_roles
-where rolname = :'old' and rolname <> current_user \\gexec
+where rolname = :'old' and rolname <> :'user' \\gexec
+-- An owner role needs the policies and grants that name its predecessor
+select format('grant %I to %I', rolname, :'user') from pg_roles
+where rolname = :'old' and not rolsuper and not pg_has_role(:'user', oid, 'usage') \\gexec
 end
 [ -z "$from" ] || [ "$from" = "$to" ] || sql template1 <<'end'
 select case when :is_dumped then format('alter database %I rename to %I', datname, datname || '_of_source')

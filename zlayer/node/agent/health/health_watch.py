@@ -21,6 +21,7 @@ from zlayer.node.agent.health.first_request_core import choose_endpoint, missing
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_tls import connect_tls
 from zlayer.node.agent.health.listening_ports import read_ports
+from zlayer.node.agent.health.new_database import set_up_owner
 from zlayer.node.agent.health.protocol_check import check_protocols
 from zlayer.node.agent.health.sort_order import fit_sort_order, has_sort_order
 from zlayer.node.agent.network.loopback_core import LOOPBACK
@@ -116,7 +117,7 @@ class HealthWatch:
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
         is_first = outcome.ok and self.progress.successes == 0
-        if is_first and has_sort_order(self._state.assignment.service) and not await self._fit_sort_order(note):
+        if is_first and has_sort_order(self._state.assignment.service) and not await self._prepare_postgres(note):
             return
         if is_first and endpoint is not None:
             self._first_request.send(self._state, self._services, endpoint, self._address)
@@ -142,14 +143,16 @@ class HealthWatch:
         )
         self.progress = msgspec.structs.replace(self.progress, is_exhausted=outcome.is_exhausted)
 
-    async def _fit_sort_order(self, note: NoteHealth) -> bool:
-        """Return whether PostgreSQL's indexes fit the image. Waiting for that is no failed probe."""
+    async def _prepare_postgres(self, note: NoteHealth) -> bool:
+        """Return whether PostgreSQL has the app's role, and indexes that fit the image. Waiting is no failed probe."""
 
         async def wait(message: str) -> None:
             self.progress = health_core.keep_waiting(self.progress, message, self._services.clock.now(), self._health)
             await note(self)
 
-        outcome = await fit_sort_order(self._state, self._services, self._container, wait)
+        outcome = await set_up_owner(self._state, self._services, self._container)
+        if outcome.ok:
+            outcome = await fit_sort_order(self._state, self._services, self._container, wait)
         if not outcome.ok:
             await wait(outcome.message)
         return outcome.ok
