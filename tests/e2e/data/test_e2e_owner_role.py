@@ -153,13 +153,13 @@ def test_a_dump_of_a_whole_server_gives_the_owner_its_tables(node: Instance, deb
 
 
 @pytest.mark.long
-def test_a_restore_to_a_moment_keeps_the_owner(node: Instance) -> None:
+def test_a_restore_to_a_moment_keeps_the_owner(node: Instance, debian: dict[str, object]) -> None:
     add_target(node)
     backup = {"continuous": {"every": "10s"}, "proof": {"every": "never"}}
-    run(node, "deploy", write(node, db={"postgres": 16, "backup": backup, **image(node, "postgis:16")}))
-    node.wait(lambda: "continuous" in run(node, "backup", "ls", "shop/db"), "the base", 200)
+    run(node, "deploy", write(node, db=debian | {"backup": backup}))
+    node.wait(lambda: "any moment" in run(node, "backup", "ls", "shop/db"), "the base", 200)
     as_app(node, BILLS)
-    moment = as_app(node, """select to_char(now() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.USZ')""")
+    moment = as_app(node, "select clock_timestamp()")
     as_app(node, "drop table bills cascade")
     run(node, "restore", "shop/db", "--at", moment, "--yes")
     assert as_app(node, VISIBLE) == "1"

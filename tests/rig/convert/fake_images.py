@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rig.data.postgres import BINARIES, DUMP_PROGRAMS, MODULES, NEEDED_MODULES, SHARE
+from rig.data.postgres import BINARIES, DUMP_PROGRAMS, MODULES, NEEDED_MODULES, REPLAY_PROGRAMS, SHARE
 from rig.node.image_rig import build, file
 
 HERE = Path(__file__).parent
@@ -301,7 +301,7 @@ def _postgres() -> Any:
 
 @_once
 def _scripted_postgres() -> Any:
-    return _postgres_with(SCRIPTED_POSTGRES, "pg_ctl")
+    return _postgres_with(SCRIPTED_POSTGRES, "pg_ctl", *REPLAY_PROGRAMS)
 
 
 def _postgres_with(entry: str, *tools: str) -> Any:
