@@ -89,7 +89,7 @@ def test_a_good_canary_continues_the_rollout(lab: Instance) -> None:
 )
 def test_a_canary_that_returns_errors_is_rolled_back(lab: Instance, every: int, limits: dict[str, float]) -> None:
     with Visitors(lab, every) as visitors:
-        child = begin(lab, shop(2, **limits))
+        child = begin(lab, shop(2, hold="1m", **limits))  # it fails as soon as enough requests have come
         assert lab.ask("/health?status=500", method="POST", address=new(lab)[0]).status == 200
         shown, _ = child.communicate(timeout=90)
     assert child.returncode == 1, shown
