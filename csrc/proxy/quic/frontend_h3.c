@@ -15,6 +15,9 @@
 
 #define POSTPONED_BYTES 4096u /* of other streams: fewer do not excuse one that has not moved */
 
+/* Chromium acknowledges a head before it hands it to the request, and loses it if a reset arrives in between. */
+#define HEAD_HANDOVER_NS (250 * ZL_NS_PER_MS)
+
 /* --- the response --- */
 
 static bool can_send(const struct zl_h3_stream *s) { return zl_h3_stream_is_open(s) && !s->is_cut_off; }
@@ -182,6 +185,10 @@ static bool is_lingering(const struct zl_h3_stream *s) {
 
 static void await_acknowledgement(struct zl_h3_stream *s) {
     const struct zl_quic *q = s->connection;
+    if (s->is_reset_due && s->head_acked_ns != 0) {
+        zl_h3_stream_set_deadline(s, s->head_acked_ns + HEAD_HANDOVER_NS);
+        return;
+    }
     uint64_t wait_ms = is_lingering(s) && q->client.idle_ms > ZL_LINGER_MOST_MS ? ZL_LINGER_MOST_MS : q->client.idle_ms;
     zl_h3_stream_set_deadline(s, q->thread->loop.now_ns + wait_ms * ZL_NS_PER_MS);
 }
@@ -279,10 +286,10 @@ static bool send_bad_gateway(struct zl_h3_stream *s) {
 /* Chromium takes a reset without a head for a fault of QUIC, and repeats the request over TCP, whatever its method. A
  * reset also discards a head that is not acknowledged. So a client whose request the app may have gets a head first. */
 static void h3_abort(struct zl_thread *t, struct zl_exchange *x) {
-    (void)t;
     struct zl_h3_stream *s = x->client.h3_stream;
+    bool has_head = s->head_acked_ns != 0 && t->loop.now_ns >= s->head_acked_ns + HEAD_HANDOVER_NS;
     bool needs_head =
-        can_send(s) && !s->is_head_acked && !x->request.is_unprocessed && x->record.reason != ZL_REASON_CLIENT_TIMEOUT;
+        can_send(s) && !has_head && !x->request.is_unprocessed && x->record.reason != ZL_REASON_CLIENT_TIMEOUT;
     s->exchange = NULL;
     s->is_reset_due = needs_head && s->is_answered;
     if (needs_head && (s->is_answered || send_bad_gateway(s)))
@@ -350,8 +357,6 @@ static void start_request(struct zl_thread *t, struct zl_h3_stream *s) {
 }
 
 static void run_stream(struct zl_thread *t, struct zl_h3_stream *s) {
-    if (s->is_reset_due && s->is_head_acked)
-        zl_h3_stream_reset(s, NGHTTP3_H3_INTERNAL_ERROR);
     if (s->is_start_due && can_send(s))
         start_request(t, s);
     s->is_start_due = false;

@@ -227,10 +227,10 @@ static int on_stream_data(ngtcp2_conn *conn, uint32_t flags, int64_t id, uint64_
 static int on_stream_acked(ngtcp2_conn *conn, int64_t id, uint64_t offset, uint64_t bytes, void *user, void *stream) {
     (void)conn;
     struct zl_h3_stream *s = stream;
-    if (s != NULL && s->head_end_offset != 0 && offset + bytes >= s->head_end_offset) {
-        s->is_head_acked = true;
+    if (s != NULL && s->head_acked_ns == 0 && s->head_end_offset != 0 && offset + bytes >= s->head_end_offset) {
+        s->head_acked_ns = connection_of(user)->thread->loop.now_ns;
         if (s->is_reset_due)
-            zl_h3_stream_schedule(s);
+            zl_frontend_h3_on_progress(s);
     }
     connection_of(user)->black_hole.acked_bytes += bytes;
     zl_quic_check_h3(user, nghttp3_conn_add_ack_offset(connection_of(user)->h3, id, bytes));

@@ -37,6 +37,7 @@ struct zl_h3_stream {
     uint64_t checked_at_bytes; /* connection->acked_bytes at the last check whether the stream was postponed */
     uint64_t written_bytes;    /* that ngtcp2 has taken, with the frames' headers; counted until the next is set */
     uint64_t head_end_offset;  /* the final head ends before this offset of the stream; 0: it was not sent yet */
+    uint64_t head_acked_ns;    /* when the client acknowledged that head; 0: not yet */
     size_t counted_bytes;      /* this stream's part of connection->bytes */
     bool has_priority : 1;     /* the request has a Priority field */
     bool is_start_due : 1;     /* the head is complete: start the exchange when the stream runs */
@@ -47,7 +48,6 @@ struct zl_h3_stream {
     bool is_waiting : 1;        /* the exchange waits for room in `out` */
     bool is_cut_off : 1;        /* the client will not get the whole response: abort the exchange */
     bool is_cancelled : 1;      /* and the client has caused that */
-    bool is_head_acked : 1;     /* the client has the final head */
     bool is_reset_due : 1;      /* the response has broken off: reset the stream when the client has the head */
     bool is_reset : 1;          /* we have reset the stream, and wait for the client to confirm that */
     bool is_closed : 1;         /* the libraries have forgotten the ID */

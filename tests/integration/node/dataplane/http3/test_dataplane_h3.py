@@ -4,6 +4,7 @@ import asyncio
 import gzip
 import ipaddress
 import random
+import time
 from pathlib import Path
 from typing import Any
 
@@ -150,11 +151,13 @@ async def test_the_head_of_a_broken_response_arrives_before_the_reset(
     async with http_backend(crash) as up:
         serve_h3(plane, with_http3(route(backend(up.port))))
         async with h3_client(plane.port) as client:
-            for _ in range(10):
+            for _ in range(3):
+                begun = time.monotonic()
                 stream = client.start("/order", method="POST", ends=False)
                 client.h3.send_data(stream, b"one shirt", end_stream=True)
                 response = await client.finish(stream)
                 assert ([head[":status"] for head in response.heads], response.reset) == (["200"], h3.INTERNAL_ERROR)
+                assert time.monotonic() - begun > 0.2  # the browser's time to hand the head to the request
 
 
 async def test_trailers_pass_in_both_directions(plane: Plane) -> None:
