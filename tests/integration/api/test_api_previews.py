@@ -11,14 +11,12 @@ from rig.waiting import DEADLINE_S
 from zlayer.config import SpecLimits
 from zlayer.data.previews import Previews
 from zlayer.errors import ConflictError
-from zlayer.model.cluster import ClusterSettings
 from zlayer.model.previews import preview_name
 from zlayer.model.records import ScaleRecord
 from zlayer.model.security.access import ApiKeyRequest
 from zlayer.model.storage.data import RestoreRecord
 from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.spec import parse
-from zlayer.store import CLUSTER
 
 FILE = """\
 version: v1
@@ -288,17 +286,14 @@ async def test_a_long_name_of_a_service_fits_the_host_of_a_long_branch(tmp_path)
         assert shipped.status == 201, shipped.json
 
 
-async def test_a_range_that_contains_the_containers_is_a_warning(tmp_path):
+async def test_a_range_that_contains_the_containers_omits_them(tmp_path):
     text = FILE.replace("port: 80, expose: public", "port: 80, expose: public, allow: [10.0.0.0/8]")
     async with serving(tmp_path) as api:
         await api.use_newest_edition()
-        settings = ClusterSettings(
-            address_range="10.200.0.0/16", service_range="10.200.240.0/20", ula_prefix="fd00::/48"
-        )
-        await api.cache.write(api.tables, (), [api.tables.settings.op_put(CLUSTER, settings)])
-        assert "add `deny: [10.200.0.0/16]`" in str((await ship(api, text, "")).json["warnings"])
-        denied = await ship(api, text.replace("allow: [10", "deny: [10.200.0.0/16], allow: [10"), "")
-        assert "deny" not in str(denied.json["warnings"])
+        for file, omits in ((FILE, False), (text, True)):
+            assert "allow" not in str((await ship(api, file, "")).json["warnings"])
+            (record,) = api.cache.snapshot(api.tables.deployments).values()
+            assert record.value.allow_omits_containers == omits
 
 
 async def test_a_branch_cannot_prevent_the_change_of_a_shared_secret(tmp_path):
