@@ -3,7 +3,7 @@
 import pytest
 from native.test_file_server import ask, serving
 
-from zlayer.cli.ship.site_rules_core import RULES_FILE, translate_rules
+from zlayer.cli.ship.static.site_rules_core import RULES_FILE, translate_rules
 from zlayer.model.edge.site_guards import GUARDS_HEADER
 from zlayer.model.edge.static import GUARDED_HEADER
 

@@ -23,7 +23,7 @@ deployment: Shop
 services:
   db:
     image: {name: "postgres:17"}
-    env: {POSTGRES_PASSWORD: "$S:db-password", PGPASSWORD: "{{secret:db-password}}"}
+    env: {POSTGRES_PASSWORD: "$S:db-password", PGPASSWORD: "$S:db-password"}
     endpoints: [{name: sql, protocol: tcp, port: 5432}]
     volumes: [{name: data, target: /var/lib/postgresql/data}]
     placement: {node_selector: {disk: ssd}}

@@ -47,7 +47,7 @@ BACKUPS = sorted(Path(__file__).parent.glob("backup-*.zlbackup"))  # each made b
 SAMPLES = sorted(path for name in ("version-*.json", "node-*.json") for path in Path(__file__).parent.glob(name))
 RECORDS = sorted(Path(__file__).parent.glob("records-*.json"))  # of tables that are newer than the samples
 # The records that a recovery changes on a node with backups: its services wait for their data, and its pushes are held
-ADAPTED = ("backups/last", "repos/", "volumes/", "scale/", "allocations/", "jobs/", "data/")
+ADAPTED = ("backups/last", "repos/", "volumes/", "scale/", "allocations/", "jobs/", "data/", "keys/backup/")
 
 
 class Sample:

@@ -31,7 +31,7 @@ def test_records_of_two_supervisors_or_one_moment_cannot_be_compared() -> None:
 
 def test_records_with_fewer_or_more_fields_can_be_read() -> None:
     assert msgspec.json.decode('["a", 3]', type=AllocationTraffic) == AllocationTraffic(A, 3)
-    longer = '["a", 3, 0, 0, 1, 0.5, 1, 0, 0, 0.0, "later"]'
+    longer = '["a", 3, 0, 0, 1, 0.5, 1, 0, 0, 0.0, 0, "later"]'
     assert msgspec.json.decode(longer, type=AllocationTraffic) == AllocationTraffic(A, 3, 0, 0, 1, 0.5, 1)
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from zlayer.cli.ship.ship import ship
-from zlayer.cli.ship.sites import BY_AGENT
+from zlayer.cli.ship.static.sites import BY_AGENT
 from zlayer.errors import InvalidError
 
 RESULT_BYTES = 16_000

@@ -37,8 +37,8 @@ from zlayer.model.storage.written_data import find_database
 from zlayer.spec.reference import built_image_name
 
 if TYPE_CHECKING:
-    from zlayer.cli.ship.sites import Sites
     from zlayer.cli.ship.source_files import SourceFiles
+    from zlayer.cli.ship.static.sites import Sites
 
 Build = Callable[[Source], Mapping[str, str]]  # builds and sends the images, and returns their names by service
 
@@ -226,8 +226,8 @@ class Delivery:
 
     def _add_images(self, spec: Deployment) -> None:
         """Name the images of builds, static sites and mounted paths. Those of builds have no tag yet."""
-        from zlayer.cli.ship.sites import Sites  # slow to import, and few deployment files need them
         from zlayer.cli.ship.source_files import SourceFiles
+        from zlayer.cli.ship.static.sites import Sites  # slow to import, and few deployment files need them
 
         services = spec.services.values() if self._build is not None else ()
         built = {one.name: built_image_name(spec.name, one.name, "") for one in services if one.image.build}

@@ -59,7 +59,7 @@ def shell(service: Target, arguments: tuple[str, ...]) -> int:
     Examples:
       zlayer db shell shop/db
       echo 'select count(*) from orders' | zlayer db shell shop/db
-      zlayer db shell shop/db -U zlayer_admin
+      zlayer db shell shop/db -- -U zlayer_admin
       zlayer db shell shop/cache -- dbsize
     """
     words = arguments[1:] if arguments[:1] == ("--",) else arguments

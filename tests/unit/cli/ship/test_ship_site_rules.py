@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zlayer.cli.ship.site_rules_core import translate_rules
+from zlayer.cli.ship.static.site_rules_core import translate_rules
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from zlayer.cli.images.folder_image import list_site, make_image
 from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.reading import find_file, read_project
-from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhashed
-from zlayer.cli.ship.sites import Sites, _list_checked
+from zlayer.cli.ship.static.site_core import find_immutable, find_mistakes, find_unhashed
+from zlayer.cli.ship.static.sites import Sites, _list_checked
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
 from zlayer.model.edge.http_rules import BasicAuth

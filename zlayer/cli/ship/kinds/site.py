@@ -11,7 +11,7 @@ from zlayer.cli.images.folder_image import list_site
 from zlayer.cli.ship.deployment_file import FILE, Source, read_text
 from zlayer.cli.ship.kinds.kind import NewProject, Reading
 from zlayer.cli.ship.new_project import SERVICE, describe_endpoint, read_deployed_folder
-from zlayer.cli.ship.site_core import FALLBACK_PAGE, find_fallback, find_immutable
+from zlayer.cli.ship.static.site_core import FALLBACK_PAGE, find_fallback, find_immutable
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
 from zlayer.spec import read_compose

@@ -13,9 +13,9 @@ from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.orders import image_name
 from zlayer.cli.ship.repository import find_root
-from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
-from zlayer.cli.ship.site_rules_core import RULES_FILE, translate_rules
-from zlayer.cli.ship.site_selection import select_files
+from zlayer.cli.ship.static.site_core import describe_left_out, find_mistakes, find_unhashed
+from zlayer.cli.ship.static.site_rules_core import RULES_FILE, translate_rules
+from zlayer.cli.ship.static.site_selection import select_files
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment, Endpoint
