@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The redirects, rewrites and headers of a site. Pure.
  *
- * zlayer/cli/ship/static/site_rules_core.py writes them to ZL_RULES_FILE in the site's image. Each line has a kind, a pattern
- * and a value, separated by tabs. Lines of other kinds, and invalid ones, are skipped.
+ * zlayer/cli/ship/static/site_rules_core.py writes them to ZL_RULES_FILE in the site's image. Each line has a kind, a
+ * pattern and a value, separated by tabs. Lines of other kinds, and invalid ones, are skipped.
  *
  *   301, 302, 303, 307, 308   redirect to the value, unless a file has the name. With '!' after the status: also then
  *   200, 404                  the same, but the file that the value names answers with this status

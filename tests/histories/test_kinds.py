@@ -57,7 +57,7 @@ def restore_each_value_of_a_revision(patch: pytest.MonkeyPatch) -> None:
 
 
 def let_the_last_sender_win(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(deploy_checks, "Givers", lambda taken_back, _: secrets_core.Givers(taken_back))
+    patch.setattr(deploy_checks, "_find_givers", lambda *_: secrets_core.Givers())
 
 
 @pytest.mark.long

@@ -25,7 +25,10 @@ def is_secret_name(name: str) -> bool:
     words = [word.lower() for word in _PART.findall(name)]
     if not words or words[-1] in _PLACES or words == ["pwd"]:  # PWD is the working directory
         return False
-    return any(word in _WORDS or word.endswith(_ENDS) for word in words) and words[0] != "public"
+    # The URL of another service's webhook has a key in its path; a plain WEBHOOK_URL is the app's own address
+    is_webhook = words[0] != "webhook" and (words[-1] == "webhook" or words[-2:] == ["webhook", "url"])
+    has_secret = is_webhook or any(word in _WORDS or word.endswith(_ENDS) for word in words)
+    return has_secret and words[0] != "public"
 
 
 def hide_passwords(text: str) -> str:

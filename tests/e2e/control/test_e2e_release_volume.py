@@ -19,6 +19,8 @@ class App(http.server.BaseHTTPRequestHandler):
         self.wfile.write(f"HTTP/1.0 200 OK\\r\\n\\r\\n{' '.join(name for name, in names)}".encode())
 http.server.HTTPServer(("", 8080), App).serve_forever()
 """
+# An unchanged service of another image, which has the file /data/working while it lives
+WORKER = "trap 'rm /data/working; exit' TERM; : >/data/working; while :; do sleep 0.1; done"
 PRINT_VERSION = "import os; print(os.environ['VERSION'])"
 LOCK = "import fcntl, sqlite3; fcntl.flock(lock := open('/data/running', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB); "
 
@@ -31,16 +33,19 @@ def shop(version: int, release: str) -> str:
         volumes=[{"name": "data", "target": "/data"}],
         release=[release],
     )
-    return deployment("tables", web=web)
+    worker = service("web:v1", user="0", endpoints=[], volumes=web["volumes"], health={})
+    worker["command"] = {"entrypoint": ["sh", "-c"], "args": [WORKER]}
+    return deployment("tables", web=web, worker=worker)
 
 
-def migrate(statement: str) -> str:
+def migrate(statement: str, *, is_first: bool = False) -> str:
     """Return a migration that fails while the app runs."""
-    return f"{LOCK}sqlite3.connect('/data/app.db').execute({statement!r})"
+    no_worker = "" if is_first else "import os; assert not os.path.exists('/data/working'); "
+    return f"{LOCK}{no_worker}sqlite3.connect('/data/app.db').execute({statement!r})"
 
 
 def test_the_service_stops_for_the_migration_of_its_sqlite_and_returns_after_a_failed_one(shared: Instance) -> None:
-    shared.deploy(shop(1, migrate("create table orders (n)")))
+    shared.deploy(shop(1, migrate("create table orders (n)", is_first=True)))
     assert shared.ask().body == b"orders"
 
     with ThreadPoolExecutor(1) as pool:
@@ -56,6 +61,7 @@ def test_the_service_stops_for_the_migration_of_its_sqlite_and_returns_after_a_f
     assert (failed.returncode, "syntax error" in failed.stderr) == (1, True), failed
     assert shared.ask().body == b"orders users"
     assert shared.zlayer("exec", "tables/web", "--", "python3", "-c", PRINT_VERSION).stdout == "2\n"
+    shared.wait(lambda: [one["is_ready"] for one in shared.replicas("tables/worker")] == [True], "the worker")
 
 
 def test_a_service_without_sqlite_serves_during_its_release(shared: Instance) -> None:

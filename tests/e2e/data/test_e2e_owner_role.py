@@ -23,6 +23,9 @@ BILLS = """create table bills (id serial, customer int); insert into bills (cust
 create policy own on bills to current_user using (customer = current_setting('app.customer')::int);
 create materialized view total as select count(*) from bills;
 alter table bills enable row level security, force row level security;"""
+CATALOG = """create table items as select generate_series(1, 5) n; create policy published on items using (n < 3);
+alter table items enable row level security, force row level security;
+create materialized view catalog as table items;"""
 # As an init script, which the image runs before the owner role exists
 OBJECTS = """create schema sales; create type sales.mood as enum ('ok'); create type sales.pair as (a int);
 create domain sales.price as int; create type sales.span as range (subtype = float8); create sequence sales.numbers;
@@ -94,11 +97,13 @@ def test_policies_apply_to_the_app_also_after_a_restore_and_a_load(node: Instanc
     assert b"3\t3\n" in db.dump()
 
     add_target(node)
+    as_app(node, CATALOG)
     run(node, "backup", "create", "shop/db")
     run(node, "secret", "rotate", "shop/db", "--random")
     db.ask("truncate bills")
     run(node, "restore", "shop/db", "--yes")
     assert as_app(node, VISIBLE) == "1"
+    assert as_app(node, "select count(*) from catalog") == "2"
     assert db.ask(AS_OWNER, "-qAt").split() == ["t", "5MB", "1"]
 
     code, printed = load_at_a_terminal(db, HEROKU.encode())

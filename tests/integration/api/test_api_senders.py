@@ -173,6 +173,27 @@ def test_a_terminal_is_asked_before_a_secret_is_replaced(laptop: Sender, server:
     assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
 
 
+def test_a_replaced_key_stays_replaced_after_its_line_was_removed(laptop: Sender, server: Server) -> None:
+    laptop.write(compose("env_file: .env") | {".env": "SLACK_WEBHOOK=https://hooks.test/leaked-1182\n"})
+    laptop.ship("--yes")
+    for dotenv in ("SLACK_WEBHOOK=https://hooks.test/fresh-7731\n", "LEVEL=1\n"):
+        laptop.write({".env": dotenv})
+        laptop.ship("--yes")
+    assert "SLACK_WEBHOOK" not in server.env(laptop.name)
+    laptop.write({".env": "SLACK_WEBHOOK=https://hooks.test/leaked-1182\n"})
+    laptop.ship("--yes")
+    assert server.env(laptop.name)["SLACK_WEBHOOK"].endswith("fresh-7731")
+
+
+def test_a_site_keeps_its_login_when_a_checkout_lacks_the_deployment_file(laptop: Sender) -> None:
+    endpoint = {"name": "web", "protocol": "http", "host": "club.test", "expose": "public", "allow": ["192.0.2.7"]}
+    file = {"version": "v1", "deployment": laptop.name, "services": {"web": {"static": ".", "endpoints": [endpoint]}}}
+    laptop.write({"index.html": "members", "zlayer.yaml": json.dumps(file)})
+    laptop.ship("--yes")
+    laptop.write({"zlayer.yaml": None})
+    assert "has a login or another access rule" in laptop.ship("--yes", code=1)
+
+
 def test_a_replaced_key_in_a_command_returns_only_by_the_undo_of_its_revision(laptop: Sender, server: Server) -> None:
     def ship(key: str, version: int, code: int = 0) -> str:
         keys = f"command: [run, '${{HOOK_KEY}}', '{version}']"

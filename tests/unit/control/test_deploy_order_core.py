@@ -91,9 +91,12 @@ def test_only_replaced_services_with_data_come_first() -> None:
     assert find_changed_with_data(after, before, ()) == ["db"]
 
 
-@pytest.mark.parametrize(("other", "has_volumes"), [("", True), ("cache: {redis: 7}", True), ("db: {mysql: 9}", False)])
-def test_a_release_gets_the_volumes_unless_there_is_a_database_service(other: str, has_volumes: bool) -> None:
-    parsed = read(f"web: {{{APP}, release: [python, migrate], {VOLUME}}}, {other}")
+@pytest.mark.parametrize(
+    ("value", "has_volumes"), [("a", True), ("${URL:cache}", True), ("${URL:db}", False), ("db:3306", False)]
+)
+def test_a_release_gets_the_volumes_unless_its_service_uses_a_database_service(value: str, has_volumes: bool) -> None:
+    web = f"web: {{{APP}, release: [python, migrate], {VOLUME}, env: {{A: '{value}'}}}}"
+    parsed = read(f"{web}, cache: {{redis: 7}}, db: {{mysql: 9}}")
     services = parsed.require().services
     assert services["web-release"].volumes == (services["web"].volumes if has_volumes else ())
     assert not parsed.warnings

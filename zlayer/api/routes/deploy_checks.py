@@ -115,8 +115,7 @@ async def check_deploy(
     warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in before.consents)
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
-    taken_back = before.origins.given_secrets - data.origins.given_secrets if before.origins and data.origins else set()
-    givers = Givers(taken_back, before.origins.given_secrets - taken_back if before.origins else ())
+    givers = _find_givers(deps, spec, before.origins, data.origins)
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, givers)
     if data.secret_hashes:
         secrets |= await deps.secrets.compare(spec, data.secret_hashes, givers)
@@ -152,6 +151,15 @@ async def check_deploy(
         warnings=warnings,
         unsent=unsent,
     )
+
+
+def _find_givers(deps: ServerDeps, spec: Deployment, before: Origins | None, asked: Origins | None) -> Givers:
+    if asked is None:
+        return Givers()
+    record = deps.admission.find_record(spec.key)
+    running = {name for service in record.spec.services.values() for name in service.secrets} if record else set()
+    former = (before or Origins()).given_secrets
+    return Givers(taken_back=former - asked.given_secrets, given=asked.given_secrets, defaults=running - former)
 
 
 async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple[str, ...]]:

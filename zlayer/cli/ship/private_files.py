@@ -1,7 +1,13 @@
 """Recognizes files that visitors of a static site should not read: keys, databases and the code of servers."""
 
+import contextlib
+import gzip
+import itertools
 import os
 import re
+import tarfile
+import zipfile
+import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
@@ -22,6 +28,14 @@ _OTHER_DATA = (
     rb"\A(\x37\x7f\x06[\x82\x83]|\xd9\xd5\x05\xf9\x20\xa1\x63\xd7|PGDMP|REDIS\d{4}"
     rb"|(.*\n){0,3}-- (PostgreSQL database (cluster )?dump|(MySQL|MariaDB) dump|phpMyAdmin SQL Dump))"
 )
+_NO_PAGE = (
+    r"(?!(.*\.)?(html?|mdx?|[cm]?[jt]sx?|css|map|json|svg|png|jpe?g|webp|wasm)(\.(gz|br))?$)"  # the rest of a name
+)
+_TAR = re.compile(r"\.(tgz|tar(\.(gz|bz2|xz))?)$")
+_MAX_UNPACKED_BYTES = 64 << 20  # of a tar archive, which has no index
+# zipfile raises RuntimeError for a password and an unknown method
+_DAMAGED = (OSError, EOFError, RuntimeError, tarfile.TarError, zipfile.BadZipFile, zlib.error)
+_MAX_MEMBERS = 2000  # of an archive
 _READ_BYTES = 64 * 1024
 _MAX_NAMED = 5
 # What a file is, by its path and its start. Code in deeper folders is more likely an example or a library
@@ -31,8 +45,10 @@ _KINDS = (
     (KEY, r"\.(json|ya?ml|toml)$", KEY_FIELD),
     (KEY, r"\.(p12|pfx|jks|keystore)$", rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)"),
     (DATABASE, "", SQLITE_CONTENT),
-    (DATABASE, r"^(?!.*\.(html?|md)$)", _OTHER_DATA),
-    (VARIABLES, r"\.env(\.|$)", rb"\w[\0 ]*=[\0 ]*[^\s\0]"),  # also in UTF-16
+    (DATABASE, r"^" + _NO_PAGE, _OTHER_DATA),
+    (DATABASE, r"\.sql([.~]|$)" + _NO_PAGE, rb"(?mi)^(INSERT INTO |COPY .* FROM stdin)"),
+    (DATABASE, r"^" + _NO_PAGE, rb"\APRAGMA foreign_keys=OFF;\s+BEGIN TRANSACTION;"),  # SQLite's .dump
+    (VARIABLES, r"(^|[./])env([.~]|$)" + _NO_PAGE, rb"\w[\0 ]*=[\0 ]*[^\s\0]"),  # also in UTF-16
     (SERVER, r"^([^/]+/)?[^/]+\.go$", rb"\b(ListenAndServe\w*|(gin|echo|fiber)\.(Default|New))\("),
     (
         SERVER,
@@ -47,7 +63,7 @@ _KINDS = (
     # Libraries for browsers import `http`, too, but only as clients
     (SERVER, r"^([^/]+/)?[^/]+\.[cm]?[jt]s$", rb"""["'](node:)?https?["'](?s:.*)\bcreateServer\("""),
     (SERVER, r"^[^/]+\.php$", rb"<\?(php|=)"),
-    (SCRIPT, r"\.php$", rb"<\?(php|=)"),
+    (SCRIPT, r"\.php([.~]|$)" + _NO_PAGE, rb"<\?(php|=)"),
 )
 
 
@@ -55,11 +71,8 @@ def find_private_files(site: Path, names: Iterable[str]) -> dict[str, list[str]]
     """Return those of these paths of the site that are private, by their kind, such as KEY."""
     found: dict[str, list[str]] = {}
     for name in names:
-        start = _read_start(site / name)
-        for kind, path, content in _KINDS:
-            if re.search(path, name.lower()) and re.search(content, start):
-                found.setdefault(kind, []).append(name)
-                break
+        if kind := _find_kind(site / name, name):
+            found.setdefault(kind, []).append(name)
     return found
 
 
@@ -77,8 +90,39 @@ def list_visible_files(site: Path) -> Iterator[str]:
         yield from ((prefix / name).as_posix() for name in sorted(files) if not name.startswith("."))
 
 
-def _read_start(path: Path) -> bytes:
+def _find_kind(path: Path, name: str) -> str:
+    """Return what makes a file private; empty: nothing. A compressed file and an archive count by their content."""
     if not (path.is_file() and os.access(path, os.R_OK)):  # making the site's image reports such a file
-        return b""
+        return ""
     with path.open("rb") as file:
-        return file.read(_READ_BYTES)
+        if kind := _match(name, file.read(_READ_BYTES)):
+            return kind
+    with contextlib.suppress(*_DAMAGED):
+        for member, start in _read_packed(path, name):
+            if (kind := _match(member, start)) in (KEY, DATABASE, VARIABLES):
+                return kind
+    return ""
+
+
+def _match(name: str, start: bytes) -> str:
+    name = name.lower()
+    return next((kind for kind, path, content in _KINDS if re.search(path, name) and re.search(content, start)), "")
+
+
+def _read_packed(path: Path, name: str) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and the start of the first files in an archive or a compressed file. Raises one of _DAMAGED."""
+    if _TAR.search(name):
+        with tarfile.open(path, "r|*") as tar:
+            for member in itertools.islice(tar, _MAX_MEMBERS):
+                if member.isfile() and (content := tar.extractfile(member)) is not None:
+                    yield member.name, content.read(_READ_BYTES)
+                if member.offset_data + member.size > _MAX_UNPACKED_BYTES:
+                    return
+    elif name.endswith(".zip"):
+        with zipfile.ZipFile(path) as archive:
+            for inner in archive.namelist()[:_MAX_MEMBERS]:
+                with archive.open(inner) as file:
+                    yield inner, file.read(_READ_BYTES)
+    elif name.endswith(".gz"):
+        with gzip.open(path) as unpacked:
+            yield name.removesuffix(".gz"), unpacked.read(_READ_BYTES)

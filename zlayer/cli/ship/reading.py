@@ -65,8 +65,9 @@ def read_project(reading: Reading) -> Source:
 
         project = complete_project(project, reading)
     if project.made_from is not None and project.deployed is not None and project.deployed.is_running:
-        from zlayer.cli.ship.addresses.kept_addresses import describe_hosts  # slow to import
+        from zlayer.cli.ship.addresses.kept_addresses import check_access_rules, describe_hosts  # slow to import
 
+        check_access_rules(project)
         is_given = reading.find_hosts is not None and bool(reading.find_hosts(False))
         project = replace(project, remarks=(*project.remarks, *describe_hosts(project, is_given=is_given)))
     for remark in project.remarks:

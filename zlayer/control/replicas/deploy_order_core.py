@@ -35,14 +35,14 @@ def plan_order(services: Mapping[str, Service], changed_with_data: Collection[st
     releases = find_releases(services)
     order: dict[str, tuple[Dependency, ...]] = {}
     for release in releases:
-        earlier = _find_earlier(release.service, services, order)
+        earlier = find_earlier(release.service, services, order)
         for name, service in services.items():
             is_user = service.rtype != "job" and is_same_image(service.image, services[release.service].image)
             is_written = any(dependency.service == release.service for dependency in service.depends)
             if is_user and not is_written and name not in earlier:
                 order[name] = (*order.get(name, ()), release)
     for name in sorted(changed_with_data) if releases else ():
-        service, earlier = services[name], _find_earlier(name, services, order)
+        service, earlier = services[name], find_earlier(name, services, order)
         if any(is_same_image(service.image, services[release.service].image) for release in releases):
             continue
         wait = Dependency(service=name, timeout_s=_longest_start_s(service))
@@ -67,7 +67,7 @@ def list_database_waits(services: Mapping[str, Service], job: str) -> list[Depen
         waits = [
             Dependency(service=name, condition="ready", timeout_s=_longest_start_s(service), on_timeout="warn")
             for name, service in sorted(services.items())
-            if _is_database_of(services[release], service) and release not in _find_earlier(name, services, order)
+            if _is_database_of(services[release], service) and release not in find_earlier(name, services, order)
         ]
         order[release] = (*order.get(release, ()), *waits)
     return waits
@@ -117,7 +117,7 @@ def _longest_start_s(service: Service) -> float:
     return max(service.update.healthy_deadline_s, service.health.start_grace_s)
 
 
-def _find_earlier(name: str, services: Mapping[str, Service], order: Order) -> set[str]:
+def find_earlier(name: str, services: Mapping[str, Service], order: Order) -> set[str]:
     """Return all services that `name` waits for, also through others."""
     found: set[str] = set()
     pending = [name]

@@ -262,7 +262,8 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
         return stopping + [(view, _why_replaced(view, state)) for view in unplaced]
     if state.stops_for_release:  # the successors have their images first, which shortens the interruption
         are_prepared = goal == 0 or (bool(staying) and not any(_is_unprepared(view) for view in staying))
-        return stopping + [(view, _MIGRATED) for view in groups.old if are_prepared]
+        started = [view for view in staying if view.allocation.desired != "prepared"]
+        return stopping + [(view, _MIGRATED) for view in (*groups.old, *started) if are_prepared]
     is_blocked = must_wait(state, groups)  # new replicas may not start, so old ones must keep running
     if state.spec.update.strategy == "recreate":
         are_prepared = len(staying) == goal and not is_blocked and not any(_is_unprepared(view) for view in staying)

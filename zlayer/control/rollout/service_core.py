@@ -51,7 +51,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     # Start of this control process: deadlines count from here, since before it no replica could get ready
     watched_since: float = 0.0
     gate: Gate = OPEN  # whether its dependencies let it start
-    stops_for_release: bool = False  # its old replicas stop before the job for which it waits (release_stops_core.py)
+    stops_for_release: bool = False  # its replicas stop while a job migrates their database (release_stops_core.py)
     has_stopping_dependents: bool = False  # its replicas stop after theirs
     others: Others = Others()  # how far the other services of the revision have started
     site: SiteCheck | None = None  # its public URL has yet to answer with the other services of the revision

@@ -157,13 +157,11 @@ def gate_of_service(
     return images if gate.is_open and not images.is_open else gate
 
 
-def stops_for_release(snapshot: DeploymentSnapshot, name: str, dependencies: Dependencies) -> bool:
-    """Return whether a `release` that has not ended needs the service's old replicas stopped."""
-    return any(
-        dependencies.jobs[job].outcome not in ("succeeded", "failed")
-        for job, services in list_stops(snapshot.record.value, snapshot.specs).items()
-        if job in dependencies.jobs and any(service.name == name for service in services)
-    )
+def list_held_services(snapshot: DeploymentSnapshot, dependencies: Dependencies) -> dict[str, str]:
+    """Return each service that must not run now, with the `release` that migrates its SQLite database."""
+    stops = list_stops(snapshot.record.value, snapshot.specs).items()
+    running = {job for job, progress in dependencies.jobs.items() if progress.has_open_run}
+    return {service.name: job for job, services in stops if job in running for service in services}
 
 
 def rollout_event(state: ServiceState, rollout: RolloutRecord, now: float) -> Decision | None:

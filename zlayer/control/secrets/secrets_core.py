@@ -235,12 +235,14 @@ def is_superseded(secret: SecretRecord, version: int, taken_back: Collection[str
 
 
 class Givers(NamedTuple):
-    """The secrets whose values the senders' variables gave the last deploy, by what a deploy does with them."""
+    """The secrets whose values come from senders' variables, by what a deploy does with them."""
 
     taken_back: Collection[str] = ()  # they return to the default of the project's files
-    given_again: Collection[str] = ()
+    given: Collection[str] = ()
+    defaults: Collection[str] = ()  # they have such a default now, which the last given value may replace again
 
     def keeps(self, secret: SecretRecord, version: int) -> bool:
         """Return whether the secret keeps its value, although the deploy has that of this version."""
-        is_outdated = secret.name in self.given_again and version < secret.version
+        newest = secret.version - 1 if secret.name in self.defaults else secret.version
+        is_outdated = secret.name in self.given and version < newest
         return is_outdated or is_superseded(secret, version, self.taken_back)

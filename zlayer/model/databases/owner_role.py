@@ -131,6 +131,19 @@ sync "$PGDATA/{ADMIN}" "$PGDATA"
 sed -i '/^{NEW_DATA_MARK}$/d' "$PGDATA/postgresql.conf"
 sync "$PGDATA/postgresql.conf" "$PGDATA"
 """
+# An exempt owner has filled its materialized views with rows that policies hide. A view whose policy needs the app's
+# own settings stays unpopulated until the app refreshes it.
+_REFRESH_VIEWS = """\
+do $$ declare view regclass; begin
+    for view in select oid from pg_class where relkind = 'm' and relispopulated
+        and exists (select from pg_class where relrowsecurity) order by oid
+    loop
+        begin execute format('refresh materialized view %s', view);
+        exception when others then execute format('refresh materialized view %s with no data', view);
+        end;
+    end loop;
+end $$;
+"""
 _LIFT = """\
 with lifted as (update pg_authid set rolbypassrls = true
     where not rolbypassrls and (rolname = :'user' or rolcanlogin and rolcreatedb and rolcreaterole) returning rolname)
@@ -158,7 +171,7 @@ def restrict_owners(lifted: str, *, is_from_before_16: bool = False) -> tuple[st
     """Return the command that undoes LIFT_OWNERS, whose output is `lifted`, and gives the owners their extensions."""
     statements = lifted + "\n" + (_ADMINISTER_ROLES if is_from_before_16 else "")
     script = f'{_ONLY_WITH_OWNER}printf %s "$1" | owner_sql postgres && each_database "$2"'
-    return ("sh", "-c", script, "sh", statements, _TAKE_EXTENSIONS)
+    return ("sh", "-c", script, "sh", statements, _TAKE_EXTENSIONS + _REFRESH_VIEWS)
 
 
 def hand_over(database: str) -> tuple[str, ...]:

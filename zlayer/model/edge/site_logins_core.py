@@ -1,7 +1,7 @@
 """Finds the files of a static site that its former host has restricted, by rules that have no effect here. Pure.
 
 Sources: docs.netlify.com, "Basic authentication with custom HTTP headers" and "Role-based access control";
-httpd.apache.org, mod_authz_core and mod_access_compat.
+httpd.apache.org, mod_authz_core, mod_access_compat, mod_rewrite and mod_alias.
 """
 
 import fnmatch
@@ -24,6 +24,8 @@ _BASIC_AUTH = re.compile(r"(?im)^\s*basic-auth\s*:")
 _ROLE = re.compile(r"(?i)\srole=")
 _WILDCARD = re.compile(r"(\*|(?<=/):\w+)")
 _RESTRICTION = re.compile(r"(?i)require\s+(?!all\s+granted|method|not\b)|deny\s+from\s+all")
+_FORBIDDEN = re.compile(r'(?i)rewriterule\s+"?([^\s"!]+)"?\s+\S+\s+\[(.*,)?\s*(f|forbidden|r=40[134])\s*[,\]]')
+_HIDDEN = re.compile(r'(?i)redirectmatch\s+40[134]\s+"?([^\s"]+)')
 _SECTION = re.compile(r"""(?i)<(/?)(files|filesmatch|limit|limitexcept|if|elseif|else)\b\s*(~?)\s*["']?(.*?)["']?>""")
 _OTHER_NAME = re.compile(r"(/index)?\.html?$")
 _COMPRESSED = re.compile(r"\.(gz|br)$")
@@ -125,8 +127,15 @@ def _match_path(path: str) -> Callable[[str], bool]:
 
 def _read_htaccess(folder: str, lines: Iterable[tuple[str, str]]) -> Iterator[Login]:
     sections: list[str | None] = []  # the pattern of the file names in each open section; None: it does not count
+    has_condition = False  # the next RewriteRule holds only for some requests
     for place, line in lines:
-        if section := _SECTION.match(line):
+        if (found := _FORBIDDEN.match(line)) and not has_condition:
+            yield Login(place, _match_expression(folder, found[1]))
+        elif found := _HIDDEN.match(line):
+            yield Login(place, _match_expression(folder, found[1], is_whole_path=True))
+        if line.lower().startswith(("rewritecond", "rewriterule")):
+            has_condition = line.lower().startswith("rewritecond")
+        elif section := _SECTION.match(line):
             sections = sections[:-1] if section[1] else [*sections, _read_section(section)]
         elif _RESTRICTION.match(line) and None not in sections:
             yield Login(place, _match_folder(folder, [pattern for pattern in sections if pattern]))
@@ -143,6 +152,20 @@ def _read_section(section: re.Match[str]) -> str | None:
     if (kind == "limit" and has_get) or (kind == "limitexcept" and not has_get):
         return ""
     return None
+
+
+def _match_expression(folder: str, expression: str, *, is_whole_path: bool = False) -> Callable[[str], bool]:
+    """Return the test for a rule of mod_rewrite, which sees the path below its folder, or for one of mod_alias."""
+    try:
+        pattern = re.compile(expression)
+    except re.error:  # as in `_match_folder`
+        pattern = re.compile("")
+
+    def covers(name: str) -> bool:
+        path = f"/{name}" if is_whole_path else name.removeprefix(folder)
+        return name.startswith(folder) and pattern.search(path) is not None
+
+    return covers
 
 
 def _match_folder(folder: str, patterns: Sequence[str]) -> Callable[[str], bool]:

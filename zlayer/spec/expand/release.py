@@ -1,6 +1,7 @@
 """Expands `release: [ARGS]` to a job that the service waits for."""
 
 import json
+import re
 
 from zlayer.model.databases import ENGINES
 from zlayer.spec.document import Mapping, Node
@@ -29,8 +30,8 @@ RELEASE_FIELD = Field(
     CommandLine(),
     "A command that runs once before new replicas start, such as a migration. If it fails, the old replicas keep "
     "serving. It becomes the job SERVICE-release, with the service's image, `env`, `files`, `user`, `network` and "
-    "`depends`, and replaces `command.args` there. If the deployment has no database service, the job also gets the "
-    "service's volumes; if those have SQLite, the service stops first. Roll-backs do not run it, and restarts only if "
+    "`depends`, and replaces `command.args` there. If the service uses no database service, the job also gets the "
+    "service's volumes; with SQLite there, their users stop first. Roll-backs do not run it, and restarts only if "
     "they take a new image.\n\n"
     "Services and crons with the same image wait for the job, too; others can by `depends`. The job waits for the "
     "databases of the deployment, and for the services with data that the deploy replaces.",
@@ -46,8 +47,7 @@ def expand_releases(services: Mapping, report: Report) -> tuple[Mapping, dict[st
         if not isinstance(service, Mapping) or not _can_expand(name, service, services, report):
             continue
         job, index = name + _SUFFIX, key_index(service, "release")
-        has_database = any(_is_database(other) for own, other in maps_of(services).items() if own != name)
-        volumes = [] if has_database else _list_volumes(name, service, report)
+        volumes = [] if _uses_database(name, service, services) else _list_volumes(name, service, report)
         expanded.entries[name] = (key, with_dependencies(service, {job: ("completed", index)}))
         expanded.entries |= with_entries(Mapping(index), {job: _make_job(job, service, volumes, index)}, index).entries
         owners[job] = name
@@ -87,6 +87,15 @@ def _list_volumes(name: str, service: Mapping, report: Report) -> list[Node]:
             f"for those, write: init: {{steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]}}",
         )
     return [volume for volume in volumes if all(volume is not other for other in own)]
+
+
+def _uses_database(name: str, service: Mapping, services: Mapping) -> bool:
+    """Return whether the service depends on a database service, or names one in a variable."""
+    env = child(service, "env")
+    texts = [text_of(value) for _, value in env.entries.values()] if isinstance(env, Mapping) else []
+    named = {word for text in texts for word in re.findall(r"[\w-]+", text)}
+    named |= {text_of(item, "service") for item in items_of(service, "depends")}
+    return any(_is_database(other) for key, other in maps_of(services).items() if key in named - {name})
 
 
 def _is_database(service: Mapping) -> bool:

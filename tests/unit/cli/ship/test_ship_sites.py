@@ -1,7 +1,9 @@
 """Folders as static sites: their images, and the deployment file that `zlayer ship` writes for them."""
 
+import gzip
 import os
 import random
+import shutil
 import tarfile
 from pathlib import Path
 from types import SimpleNamespace
@@ -236,6 +238,11 @@ PRIVATE_FILES = {
     "shop.sql": b"--\n-- PostgreSQL database dump\n--\n",
     "old/shop.sql": b"/*M!999999\\- enable the sandbox mode */ \n-- MariaDB dump 10.19",
     "prod.env": b"A=b",
+    "env.production": b"A=b",
+    "dump.txt": b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;",
+    "rows.sql.gz": gzip.compress(b"create table a (n);\ninsert into a values (1);"),
+    "shop.db.gz": gzip.compress(b"SQLite format 3\0"),
+    "config.php.bak": b"<?php $password = 'a';",
     "windows.env": "A=b".encode("utf-16"),
     "forms/contact.php": b"<?php $password = 'a';",
 }
@@ -296,6 +303,9 @@ MEMBERS = {"members/a.html", "members/b/index.html.gz"}
         ("members/.htaccess", "<Limit GET POST>\ndeny from all\n</Limit>", MEMBERS),
         (".htaccess", '<IfModule a>\n<FilesMatch "^a\\.">\nRequire all denied\n</FilesMatch>', {"members/a.html"}),
         (".htaccess", "<Files membership.*>\nRequire user ann\n</Files>\nRequire all granted", {"membership.html"}),
+        (".htaccess", "RewriteRule ^members/ - [L,F]", MEMBERS),
+        (".htaccess", "RewriteCond %{HTTP_USER_AGENT} bot\nRewriteRule .* - [F]", set()),
+        (".htaccess", "RedirectMatch 404 /members/", MEMBERS),
         (".htaccess", "<LimitExcept GET>\nRequire valid-user\n</LimitExcept>", set()),
     ],
 )
@@ -370,3 +380,20 @@ def test_a_login_in_a_file_that_cannot_be_parsed_stops_the_ship(project):
     Path("netlify.toml").write_text('[[headers]\nfor = "/members/*"\nvalues = {Basic-Auth = "ann:a"}')
     with pytest.raises(InvalidError, match="no valid file"):
         published(".")
+
+
+@pytest.mark.parametrize(("form", "name"), [("gztar", "old.tar.gz"), ("zip", "old.zip")])
+def test_an_archive_counts_by_its_files(project, form, name):
+    write("dist/index.html", "old/page.html")
+    shutil.make_archive("dist/old", form, "old")
+    assert name in published("dist")
+    Path("old/.env").write_text("A=b")
+    shutil.make_archive("dist/old", form, "old")
+    assert published("dist") == ["index.html"]
+
+
+@pytest.mark.parametrize("name", ["env.js", "runtime.env.js", "process.env.html", "env.js.gz", "sql.php.md", "a.zip"])
+def test_a_page_or_script_with_such_a_name_is_published(project, name):
+    write("index.html")
+    Path(name).write_text("window.a = 1 <?php")
+    assert name in published(".")

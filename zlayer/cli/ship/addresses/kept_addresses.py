@@ -67,6 +67,25 @@ def describe_hosts(source: Source, *, is_given: bool) -> Iterator[str]:
         yield f"warning: {spec.name} no longer answers at {dropped}. To prevent that, ship the {FILE} that names it"
 
 
+def check_access_rules(source: Source) -> None:
+    """Raise InvalidError if a new file would publish what a running endpoint's login or address filter protects."""
+    running = _list_running(source.deployed) if source.deployed is not None else {}
+    if (spec := source.parsed.deployment) is None:
+        return
+    for name in sorted(running.keys() & spec.services.keys()):
+        public = [one for one in spec.services[name].endpoints if one.is_public]
+        if public and any(map(_is_restricted, running[name].endpoints)) and not any(map(_is_restricted, public)):
+            raise InvalidError(
+                f"{spec.name}/{name} has a login or another access rule, which a new {FILE} would lack",
+                why=f"this folder has no {FILE}; nothing was deployed",
+                fix=f"get the {FILE} that has these rules, or write it: zlayer describe {spec.name} -o yaml",
+            )
+
+
+def _is_restricted(endpoint: Endpoint) -> bool:
+    return endpoint.is_guarded or bool(endpoint.hidden)
+
+
 def _list_running(deployed: Deployed) -> dict[str, Service]:
     spec = Source(Path(FILE), deployed.view.spec).parsed.deployment if deployed.is_running else None
     return {} if spec is None else dict(spec.services)
