@@ -65,6 +65,30 @@ def test_no_command_starts_a_service_without_the_data_of_its_backup(node: Instan
     assert [volume["name"] for volume in node.json("volume", "ls") if volume["missing"]] == []
 
 
+def test_a_recovery_repeats_the_migration_that_the_backup_lacks(node: Instance) -> None:
+    def deploy(version: int) -> None:
+        web = service("web:v1", user="0", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+        web |= {"env": {"VERSION": str(version)}, "release": ["sh", "-c", "echo $VERSION >>/data/schema"]}
+        node.deploy(deployment("shop", web=web))
+
+    target, key = node.base / "offsite", node.base / "key"
+    node.add_target("offsite", str(target))
+    key.write_text(node.zlayer("backup", "key").stdout)
+    deploy(1)
+    node.zlayer("backup", "create", "shop/web")
+    deploy(2)
+    files = service("web:v1", endpoints=[], volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+    node.deploy(deployment("other", web=files))
+    node.zlayer("backup", "create", "other/web")  # also sends the present state
+    node.stop_server()
+    node.uninstall()
+    folders = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
+    node.zlayer("backup", "restore", "--from", str(target), "--key-file", str(key), *folders)
+    node.start()
+    node.zlayer("restore", "--all", timeout_s=200)
+    assert (node.data / "volumes/shop/data/schema").read_text().split() == ["1", "2"]
+
+
 @pytest.mark.long
 def test_a_confirmed_start_gives_the_data_up_and_names_its_backup(node: Instance) -> None:
     lose_server_with_files(node)

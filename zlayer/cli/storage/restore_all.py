@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import click
 
+from zlayer.cli.app.job import print_run, start_run
 from zlayer.cli.connection import read_response
 from zlayer.cli.deleted_files import send_guarded
 from zlayer.cli.output import format_local_time, printable
@@ -19,9 +20,10 @@ from zlayer.cli.storage.older_recovery_plan import (
     read_error_outcome,
     read_outcome,
 )
-from zlayer.cli.storage.restore_choice import print_emptied, print_later_releases
+from zlayer.cli.storage.restore_choice import print_emptied, print_later_jobs
 from zlayer.cli.storage.waiting_services import find_waiting
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
+from zlayer.client.target import Target
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
@@ -61,15 +63,21 @@ def restore_all(client: ApiClient) -> bool:
         click.echo("no service waits for its data")
     started: dict[str, str] = {}  # by service: a description of its data
     failed: list[RecoveryStep] = []
+    releases: set[str] = set()  # DEPLOYMENT/JOB of the migrations that the restored data lacks
     for number, step in enumerate(steps, start=1):
         name = f"{step.deployment}/{step.service}"
         try:
-            started[name] = _do_step(client, step, f"{number} of {len(steps)}", failed, is_announced=bool(plan.kept))
+            started[name] = _do_step(
+                client, step, f"{number} of {len(steps)}", failed, releases, is_announced=bool(plan.kept)
+            )
         except (ApiError, ConflictError) as exc:
             failed.append(step)
             click.echo(f"{name}: {exc}", err=True)
     started |= dict.fromkeys(_list_unplanned(client, plan), PRESENT_FILES)
     unready, started_at = {step.deployment for step in failed}, time.monotonic()
+    for job in sorted(releases):
+        if (deployment := job.partition("/")[0]) not in unready and not _migrate(client, job):
+            unready.add(deployment)
     for name, data in started.items():  # only now: a service may need one that was restored after it
         if obstacle := _wait_until_ready(client, name, started_at):
             unready.add(name.partition("/")[0])
@@ -81,6 +89,16 @@ def restore_all(client: ApiClient) -> bool:
     _print_other_data(client)
     _print_kept(plan)
     return not unready
+
+
+def _migrate(client: ApiClient, job: str) -> bool:
+    """Run a `release`, and return whether it has succeeded. The recovered revision expects its changes."""
+    click.echo(f"running {job}, because the backup is from before its last run", err=True)
+    deployment, _, name = job.partition("/")
+    if print_run(client, start_run(client, Target(deployment, name)), None) == 0:
+        return True
+    click.echo(f"{deployment} may lack a migration. Correct the cause, and type: zlayer job run {job} --wait", err=True)
+    return False
 
 
 def _read_plan(client: ApiClient) -> RecoveryPlan:
@@ -129,10 +147,19 @@ def _print_kept(plan: RecoveryPlan) -> None:
 
 
 def _do_step(
-    client: ApiClient, step: RecoveryStep, progress: str, failed: Sequence[RecoveryStep], *, is_announced: bool
+    client: ApiClient,
+    step: RecoveryStep,
+    progress: str,
+    failed: Sequence[RecoveryStep],
+    releases: set[str],
+    *,
+    is_announced: bool,
 ) -> str:
-    """Give a service its data, and return a description of that data. `failed`: earlier steps. `is_announced`: the
-    plan names the volumes that keep their files. Raises ApiError, ConflictError."""
+    """Give a service its data, and return a description of that data. Raises ApiError, ConflictError.
+
+    `failed`: earlier steps. `releases`: gets the jobs that have run since the backup. `is_announced`: the plan names
+    the volumes that keep their files.
+    """
     deployment, service = step.deployment, step.service
     if step.action == "refuse":
         raise ConflictError(f"it is not restored: {step.problem}", fix=step.fix)
@@ -148,7 +175,7 @@ def _do_step(
         client.raw("POST", service_path(deployment, service, "/start"), body={})
         return "the restored volumes of other services"
     click.echo(f"restoring {deployment}/{service} ({progress})", err=True)
-    return _restore_service(client, step, is_announced=is_announced)
+    return _restore_service(client, step, releases, is_announced=is_announced)
 
 
 def _prepare_restore(client: ApiClient, step: RecoveryStep) -> None:
@@ -221,7 +248,7 @@ def _needs_operator(client: ApiClient, node: str) -> bool:
     return any(view.node == node and view.problem == UNCONFIRMED for view in views)
 
 
-def _restore_service(client: ApiClient, step: RecoveryStep, *, is_announced: bool) -> str:
+def _restore_service(client: ApiClient, step: RecoveryStep, releases: set[str], *, is_announced: bool) -> str:
     """Restore what the plan names, and return a description of that data. Raises ApiError."""
     deployment, name = step.deployment, step.service
     planned = {volume.name: volume.backup for volume in step.volumes if volume.backup}
@@ -246,7 +273,8 @@ def _restore_service(client: ApiClient, step: RecoveryStep, *, is_announced: boo
     if restored.former_files:
         folders = printable(", ".join(restored.former_files))
         click.echo(f"{deployment}/{name}: the entries that were in the way have moved to {folders}", err=True)
-    print_later_releases(restored)
+    releases.update(restored.later_releases)
+    print_later_jobs(restored)
     print_emptied(restored)
     if restored.unchanged_folders:
         click.echo(f"{deployment}/{name}: unchanged host folders: {', '.join(restored.unchanged_folders)}", err=True)

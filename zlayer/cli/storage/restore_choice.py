@@ -45,11 +45,16 @@ def print_emptied(restored: DataRestored) -> None:
         )
 
 
-def print_later_releases(restored: DataRestored) -> None:
-    """Warn if the application may expect a newer schema or newer files than the restored data has."""
+def print_later_jobs(restored: DataRestored) -> None:
+    """Warn if the application may expect newer files than the restored data has."""
     for job in sorted({*restored.later_jobs} - {*restored.later_releases}):
         text = f"{job} has run since this backup, so its files may be older than the app"
         click.echo(f"warning: {text}\n  write them again: zlayer job run {job} --wait", err=True)
+
+
+def print_later_releases(restored: DataRestored) -> None:
+    """Warn if the application may expect a newer schema or newer files than the restored data has."""
+    print_later_jobs(restored)
     for job in restored.later_releases:
         click.echo(
             f"warning: {job} has run since this backup, so the data may lack a migration\n"

@@ -13,6 +13,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.base.formats import FileFormat
+from zlayer.control.replicas.deploy_order_core import writable_places
 from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
@@ -240,11 +241,14 @@ def find_later_releases(
     """Return the `release` jobs that have run since the backup, and may have migrated the service's data: for a dump,
     all of the deployment, since a URL that was written by hand shows no dependency."""
     ran = _name_later_runs(deployment, backup, runs)
+    own = writable_places(deployment.services[service]) if service in deployment.services else frozenset()
     return tuple(
         f"{deployment.name}/{name}"
         for name, job in deployment.services.items()
         if name in ran and name.endswith("-release") and job.rtype == "job"
-        if backup.method not in FILE_METHODS or any(one.service == service for one in job.depends)
+        if backup.method not in FILE_METHODS
+        or own & writable_places(job)
+        or any(one.service == service for one in job.depends)
     )
 
 
