@@ -44,6 +44,7 @@ _KINDS = (
     (KEY, "", KEY_CONTENT),
     (KEY, r"\.(json|ya?ml|toml)$", KEY_FIELD),
     (KEY, r"\.(p12|pfx|jks|keystore)$", rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)"),
+    (KEY, r"(^|[./])htpasswd([.~]|$)" + _NO_PAGE, rb"\w:\S"),
     (DATABASE, "", SQLITE_CONTENT),
     (DATABASE, r"^" + _NO_PAGE, _OTHER_DATA),
     (DATABASE, r"\.sql([.~]|$)" + _NO_PAGE, rb"(?mi)^(INSERT INTO |COPY .* FROM stdin)"),

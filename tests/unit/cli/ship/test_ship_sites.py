@@ -239,6 +239,7 @@ PRIVATE_FILES = {
     "old/shop.sql": b"/*M!999999\\- enable the sandbox mode */ \n-- MariaDB dump 10.19",
     "prod.env": b"A=b",
     "env.production": b"A=b",
+    "htpasswd": b"ann:$apr1$a",
     "dump.txt": b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;",
     "rows.sql.gz": gzip.compress(b"create table a (n);\ninsert into a values (1);"),
     "shop.db.gz": gzip.compress(b"SQLite format 3\0"),
