@@ -68,13 +68,15 @@ def test_no_command_starts_a_service_without_the_data_of_its_backup(node: Instan
 def test_a_recovery_repeats_the_migration_that_the_backup_lacks(node: Instance) -> None:
     def deploy(version: int) -> None:
         web = service("web:v1", user="0", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+        worker = web | {"endpoints": []}
         web |= {"env": {"VERSION": str(version)}, "release": ["sh", "-c", "echo $VERSION >>/data/schema"]}
-        node.deploy(deployment("shop", web=web))
+        node.deploy(deployment("shop", web=web, worker=worker))
 
     target, key = node.base / "offsite", node.base / "key"
     node.add_target("offsite", str(target))
     key.write_text(node.zlayer("backup", "key").stdout)
     deploy(1)
+    node.zlayer("backup", "create", "shop/worker")
     node.zlayer("backup", "create", "shop/web")
     deploy(2)
     files = service("web:v1", endpoints=[], volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})

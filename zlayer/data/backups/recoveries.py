@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence, Set
 import msgspec
 
 from zlayer.data.backups.branches_core import describe_branch
+from zlayer.data.backups.data_core import find_later_releases
 from zlayer.data.backups.in_place_restores import InPlaceRestore
 from zlayer.data.backups.recovery_core import find_earlier_data, find_emptied_at
 from zlayer.data.backups.recovery_plan_core import Offer, list_written, name_mount
@@ -147,10 +148,16 @@ class Recoveries:
             found=_FOUND[outcome],
             can_undo=False,
             outcome=outcome,
+            later_releases=self._list_later_releases(facts.deployment, service, backup),
         )
         # The restore of another deployed service reports the earlier data of that service's backup
         is_reported = backup.service != service and backup.service in facts.holdings
         return started if is_reported else self._with_earlier_data(started, service)
+
+    def _list_later_releases(self, deployment: str, service: str, backup: DataBackup) -> tuple[str, ...]:
+        deployed = self._cache.find(self._tables.deployments, deployment.lower()).value
+        runs = (stored.value for stored in self._cache.snapshot(self._tables.runs).values())
+        return find_later_releases(deployed.spec, service, backup, runs) if deployed is not None else ()
 
     def _describe_data(self, facts: DataFacts, service: str, spared: Set[str]) -> tuple[DataBackup, Outcome]:
         """Return the oldest backup among those that have filled the volumes, and what has happened."""

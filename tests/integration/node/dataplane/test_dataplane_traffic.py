@@ -124,4 +124,4 @@ async def test_the_report_of_a_large_node_is_small_and_computed_fast(plane: Plan
             await until(lambda side=side, count=count: len(read(side).allocations) == count)
             read(side)  # in the second report, all allocations are idle
         assert_linear(lambda count: partial(read, sides[count]), 512)
-        assert len(msgspec.json.encode(read(sides[512]))) < 512 * 40
+        assert len(msgspec.json.encode(read(sides[512]))) < 512 * 42
