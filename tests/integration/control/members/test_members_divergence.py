@@ -43,7 +43,7 @@ def take_snapshot(server):
     copy, pid = server.files.folder.with_name("snapshot"), int(server.files.pid.read_text())
     os.kill(pid, signal.SIGSTOP)
     try:
-        shutil.copytree(server.files.folder, copy)
+        shutil.copytree(server.files.folder, copy, ignore=shutil.ignore_patterns(".*.tmp"))  # these vanish meanwhile
     finally:
         os.kill(pid, signal.SIGCONT)
 
