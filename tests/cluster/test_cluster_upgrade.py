@@ -114,7 +114,7 @@ def _read_rows(machine: Machine, name: str) -> set[int]:
 @pytest.mark.parametrize(("nodes", "servers"), [(1, 1), (3, 2), (3, 3)])
 @pytest.mark.release
 def test_an_upgrade_from_the_last_release_loses_no_request_or_row(tmp_path: Path, nodes: int, servers: int) -> None:
-    earlier, acks = earlier_release(tmp_path / "release", "a04b4e246"), list[Ack]()
+    earlier, acks = earlier_release(tmp_path / "release", "e970a0269"), list[Ack]()
     db = {
         "image": {"name": write_postgres_image(tmp_path / "image")},
         "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
