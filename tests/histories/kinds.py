@@ -196,7 +196,7 @@ class History:
         colleague = self._laptop.clone(self._new("colleague"))
         colleague.write({".env": _write_dotenv(self._dotenv | {name: former})})
         result = self._type("ship", "--detach", "--yes", sender=colleague, code=None)
-        assert result.code == 0 or f"your {name} has a former value" in result.said, "rule 2"
+        assert result.code == 0 or "has a former value" in result.said, "rule 2"
         self._check_replaced()
         self.counts["former key"] += 1
 

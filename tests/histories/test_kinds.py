@@ -8,9 +8,10 @@ from rig.cli.team import Server
 from rig.seeds import choose_seed
 
 from histories.kinds import History
+from zlayer.api import replaced_values
 from zlayer.api.routes import deploy_checks
 from zlayer.control.admission import revisions
-from zlayer.control.secrets import secrets_core, variable_changes_core, variables_core
+from zlayer.control.secrets import variable_changes_core, variables_core
 from zlayer.model.records import RolloutRecord
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -57,7 +58,7 @@ def restore_each_value_of_a_revision(patch: pytest.MonkeyPatch) -> None:
 
 
 def let_the_last_sender_win(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(deploy_checks, "_find_givers", lambda *_: secrets_core.Givers())
+    patch.setattr(replaced_values, "may_be_key", lambda _: False)
 
 
 @pytest.mark.long

@@ -28,7 +28,6 @@ from zlayer.api.routes.deploy_checks import CheckedDeploy
 from zlayer.config import SpecLimits
 from zlayer.control import CallerLimits, Promotion
 from zlayer.control.admission.senders import Submission
-from zlayer.control.secrets.secrets_core import Givers
 from zlayer.data.backups.data_core import expired_backups
 from zlayer.errors import ZlayerError
 from zlayer.model.api import DeployRequest
@@ -72,7 +71,7 @@ async def parse_request(_request, data, *_, **__) -> CheckedDeploy:
         caller=CallerLimits(()),
         promotion=Promotion(request=data),
         secrets={},
-        givers=Givers(),
+        taken_back=set(),
         losses=(),
         warnings=(),
         unsent=(),

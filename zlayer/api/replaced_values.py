@@ -16,6 +16,7 @@ from zlayer.control.secrets.insertions_core import describe_place, hash_value, i
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.control.secrets.secrets_core import is_superseded
 from zlayer.control.secrets.variable_state_core import VariableState
+from zlayer.convert.script_passwords import may_be_key
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment
 from zlayer.model.origins import Origins
@@ -43,7 +44,7 @@ async def check_senders_keys(
 ) -> None:
     """Raise ConflictError if the secrets that a deploy stores have a key which another sender has replaced.
 
-    A secret cannot simply keep its value if the key is only a part of it. `protected`: see `keep_replaced_values`.
+    It also finds a key that is only a part of a secret. `protected`: see `keep_replaced_values`.
     """
     if not sent or (states := _read_states(deps, spec, origins)) is None:
         return
@@ -55,11 +56,34 @@ async def check_senders_keys(
             continue
         present = await read_given(deps, before.specs[0], before.uses[name], name, before.secrets, {})
         changed = set(await read_given(deps, spec, after.uses[name], name, after.secrets, sent)).difference(present)
+        changed = set(filter(may_be_key, changed))
         if present and changed and changed.intersection(await list_replaced_values(deps, before, name)):
             raise ConflictError(
                 f"your {name} has a former value, which a later deploy has replaced",
                 why=f"{list_words(use.words for use in after.uses[name])} would get it back",
                 fix=f"write the present value in .env. For the former one: zlayer env set {after.owner.words} {name}",
+            )
+
+
+async def check_senders_secrets(
+    deps: ServerDeps, spec: Deployment, before: Origins | None, asked: Origins | None, sent: Mapping[str, str]
+) -> None:
+    """Raise ConflictError if a sender's variable would give a secret a key that a later deploy has replaced.
+
+    This also holds after the secret was out of use. The last given key may replace a default of the project's files.
+    """
+    record, secrets = deps.admission.find_record(spec.key), deps.admission.read_secrets()
+    running = {name for service in record.spec.services.values() for name in service.secrets} if record else set()
+    defaults = running - (before or Origins()).given_secrets
+    for name in sorted((asked or Origins()).given_secrets & sent.keys() & secrets.keys()):
+        kept = await deps.secrets.read_values(name)
+        equal = [version for version, value in kept.items() if value == sent[name].encode()]
+        newest = secrets[name].version - 1 if name in defaults else secrets[name].version
+        if equal and max(equal) < newest and may_be_key(sent[name]):
+            raise ConflictError(
+                f"your project has a former value of the secret {name}, which a later deploy has replaced",
+                why="that value may have leaked; nothing was deployed",
+                fix=f"write the present value in .env. For the former one: zlayer secret rotate {name}",
             )
 
 

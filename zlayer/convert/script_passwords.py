@@ -32,6 +32,11 @@ def is_distinctive(value: str) -> bool:
     return len(value) >= _MIN_LOWER_CASE_CHARS or re.search(r"[^a-z_.-]", value) is not None
 
 
+def may_be_key(value: str) -> bool:
+    """Return whether a value may be a key or password, also a URL with one, and is no setting such as `oidc`."""
+    return is_distinctive(value) or re.match(r"https?://[^/]*(@|/.*\d)", value) is not None
+
+
 def find_known(text: str, known: Collection[str]) -> list[Span]:
     """Return where a text contains one of the values. Of overlapping ones, the first and longest counts."""
     present = sorted((value for value in known if value in text), key=len, reverse=True)

@@ -8,6 +8,7 @@ from zlayer.base.redact import is_secret_name
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.password_secrets import list_secrets, list_texts
 from zlayer.convert.project import Project
+from zlayer.convert.script_passwords import may_be_key
 from zlayer.convert.service_draft import EnvEntry, ServiceDraft
 from zlayer.convert.value_parts import Scope, split_entry
 from zlayer.convert.value_sources import PLACEHOLDER, ValueSources, name_in
@@ -53,7 +54,7 @@ def _hash_fixed_keys(places: Mapping[str, Iterable[Place]], scope: Scope) -> dic
     for name in sorted(filter(is_secret_name, places)):
         value = scope.values.get(name)
         is_shown = any(place.service and not place.secret and place.field != "build" for place in places[name])
-        if is_shown and value and not PLACEHOLDER.search(value):
+        if is_shown and value and may_be_key(value) and not PLACEHOLDER.search(value):
             hashes[name] = short_hash(name, value)
     return hashes
 

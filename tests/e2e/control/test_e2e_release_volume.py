@@ -25,7 +25,7 @@ PRINT_VERSION = "import os; print(os.environ['VERSION'])"
 LOCK = "import fcntl, sqlite3; fcntl.flock(lock := open('/data/running', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB); "
 
 
-def shop(version: int, release: str) -> str:
+def shop(version: int, release: str, worker_version: int = 1) -> str:
     web = service(
         command={"entrypoint": ["python3", "-c"], "args": [APP]},
         user="0",
@@ -33,7 +33,7 @@ def shop(version: int, release: str) -> str:
         volumes=[{"name": "data", "target": "/data"}],
         release=[release],
     )
-    worker = service("web:v1", user="0", endpoints=[], volumes=web["volumes"], health={})
+    worker = service(f"web:v{worker_version}", user="0", endpoints=[], volumes=web["volumes"], health={})
     worker["command"] = {"entrypoint": ["sh", "-c"], "args": [WORKER]}
     return deployment("tables", web=web, worker=worker)
 
@@ -57,9 +57,12 @@ def test_the_service_stops_for_the_migration_of_its_sqlite_and_returns_after_a_f
     assert {(answer.status, answer.body) for answer in answers} <= {(200, b"orders"), (200, b"orders users")}
     assert shared.ask().body == b"orders users"
 
-    failed = shared.deploy(shop(3, migrate("no statement")), check=False)
-    assert (failed.returncode, "syntax error" in failed.stderr) == (1, True), failed
-    assert shared.ask().body == b"orders users"
+    shared.deploy(shop(2, migrate("create table only_the_release (n)")))
+    shared.deploy(shop(2, migrate("drop table only_the_release"), worker_version=2))
+    for version in (2, 3):
+        failed = shared.deploy(shop(version, migrate("no statement"), worker_version=2), check=False)
+        assert (failed.returncode, "syntax error" in failed.stderr) == (1, True), failed
+        assert shared.ask().body == b"orders users"
     assert shared.zlayer("exec", "tables/web", "--", "python3", "-c", PRINT_VERSION).stdout == "2\n"
     shared.wait(lambda: [one["is_ready"] for one in shared.replicas("tables/worker")] == [True], "the worker")
 

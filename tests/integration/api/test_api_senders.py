@@ -169,8 +169,19 @@ def test_a_terminal_is_asked_before_a_secret_is_replaced(laptop: Sender, server:
     assert state(laptop) == before
     laptop.ship(exported={"TOKEN": "personal-1"}, answers="y\n")
     assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
-    assert "your value was replaced" in laptop.ship()
-    assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
+    assert f"zlayer env set {laptop.name} TOKEN" in laptop.ship(code=1)
+    assert laptop.type("env", "set", laptop.name, "TOKEN=birch-5521").code == 0
+    laptop.ship()
+    assert server.env(laptop.name)["API_TOKEN"] == "birch-5521"
+
+
+def test_a_setting_with_the_name_of_a_key_can_be_changed_back(laptop: Sender, server: Server) -> None:
+    first = {"AUTH_MODE": "password", "TOKEN_TTL_KEY": "3600", "NEXTAUTH_URL": "https://a.test/auth"}
+    second = {"AUTH_MODE": "oidc", "TOKEN_TTL_KEY": "7200", "NEXTAUTH_URL": "https://b.test/auth"}
+    for values in (first, second, first):
+        laptop.write(compose("env_file: .env") | {".env": "".join(f"{key}={one}\n" for key, one in values.items())})
+        laptop.ship("--yes")
+        assert server.env(laptop.name) == values
 
 
 def test_a_replaced_key_stays_replaced_after_its_line_was_removed(laptop: Sender, server: Server) -> None:
@@ -181,8 +192,11 @@ def test_a_replaced_key_stays_replaced_after_its_line_was_removed(laptop: Sender
         laptop.ship("--yes")
     assert "SLACK_WEBHOOK" not in server.env(laptop.name)
     laptop.write({".env": "SLACK_WEBHOOK=https://hooks.test/leaked-1182\n"})
+    assert "has a former value" in laptop.ship("--yes", code=1)
+    secret = f"{laptop.name}-slack-webhook"
+    server.call(server.plane.secrets.put(secret, SecretRequest(text="https://hooks.test/leaked-1182")))
     laptop.ship("--yes")
-    assert server.env(laptop.name)["SLACK_WEBHOOK"].endswith("fresh-7731")
+    assert server.env(laptop.name)["SLACK_WEBHOOK"].endswith("leaked-1182")
 
 
 def test_a_site_keeps_its_login_when_a_checkout_lacks_the_deployment_file(laptop: Sender) -> None:
@@ -220,7 +234,7 @@ def test_a_rotated_secret_stays_after_many_rotations(laptop: Sender, server: Ser
     start(laptop)
     for number in range(25):
         server.call(server.plane.secrets.put(f"{laptop.name}-api-token", SecretRequest(text=f"rotated-{number}")))
-    assert "your value was replaced" in laptop.ship()
+    assert "has replaced your value" in laptop.ship()
     assert server.env(laptop.name)["API_TOKEN"] == "rotated-24"
 
 

@@ -5,6 +5,7 @@ from graphlib import TopologicalSorter
 import pytest
 
 from zlayer.config import SpecLimits
+from zlayer.control.jobs.jobs_core import with_result
 from zlayer.control.replicas.deploy_order_core import (
     find_changed_with_data,
     list_database_waits,
@@ -12,6 +13,7 @@ from zlayer.control.replicas.deploy_order_core import (
     with_order,
 )
 from zlayer.data.updates.backups_core import plan_restart
+from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.spec import parse
 
 APP = "image: {name: app}"
@@ -116,3 +118,9 @@ def test_a_restart_that_takes_a_new_image_runs_its_release(digest: str, releases
     plan = plan_restart(spec, ["web"], {"web": digest})
     assert plan.releases == releases
     assert plan.digests == dict.fromkeys(spec.services if releases else ["web"], digest)
+
+
+def test_the_success_of_an_overtaken_release_does_not_stand_for_the_next_one() -> None:
+    first = RunRecord(deployment="shop", service="web-release", run=1, revision=1, trigger="deploy", state="succeeded")
+    second = RunRecord(deployment="shop", service="web-release", run=2, revision=2, trigger="deploy")
+    assert with_result(JobRecord(outcome="waiting"), first, [first, second]).outcome == "waiting"

@@ -22,7 +22,7 @@ from zlayer.api.built_sites import check_built_sites
 from zlayer.api.deps import ServerDeps
 from zlayer.api.former_values import find_overridden, warn_of_former_hosts
 from zlayer.api.promotions import find_promotion, name_images
-from zlayer.api.replaced_values import check_senders_keys, keep_replaced_values
+from zlayer.api.replaced_values import check_senders_keys, check_senders_secrets, keep_replaced_values
 from zlayer.api.returning_values import check_returning_values
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
@@ -36,7 +36,6 @@ from zlayer.control import CallerLimits, Promotion, describe_consent, policy_war
 from zlayer.control.admission.edits_core import inherit_settings, list_same_images
 from zlayer.control.admission.senders import Submission
 from zlayer.control.secrets.fixed_values_core import record_replaced
-from zlayer.control.secrets.secrets_core import Givers
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import WRITTEN_DOCKERFILE, Deployment
@@ -58,7 +57,7 @@ class CheckedDeploy(msgspec.Struct, frozen=True, kw_only=True):
     caller: CallerLimits
     promotion: Promotion
     secrets: dict[str, SecretChange]
-    givers: Givers
+    taken_back: set[str]  # the secrets that a sender no longer gives
     losses: tuple[Loss, ...]
     warnings: tuple[str, ...]
     unsent: tuple[str, ...]
@@ -115,10 +114,10 @@ async def check_deploy(
     warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in before.consents)
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
-    givers = _find_givers(deps, spec, before.origins, data.origins)
-    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, givers)
+    taken_back = before.origins.given_secrets - data.origins.given_secrets if before.origins and data.origins else set()
+    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, taken_back)
     if data.secret_hashes:
-        secrets |= await deps.secrets.compare(spec, data.secret_hashes, givers)
+        secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
     sent = {secret.after.name: data.secrets[secret.after.name] for secret in staged}
     protected = await keep_replaced_values(deps, spec, data.origins, data.secrets)
     overridden = await find_overridden(deps, spec, data.origins, sent)
@@ -134,6 +133,7 @@ async def check_deploy(
     )
     await check_returning_values(deps, spec, submission, sent)
     await check_senders_keys(deps, spec, data.origins, sent, protected)
+    await check_senders_secrets(deps, spec, before.origins, data.origins, sent)
     warnings += deps.admission.variable_warnings(spec, submission)
     warnings += await warn_of_former_hosts(deps, spec)
     losses = await find_losses(deps, spec, unbuilt=unbuilt, submission=submission, given_up=given_up)
@@ -146,20 +146,11 @@ async def check_deploy(
         caller=caller,
         promotion=promotion,
         secrets=secrets,
-        givers=givers,
+        taken_back=taken_back,
         losses=with_strict_upgrades(losses) if decides_upgrades and not is_plan else losses,
         warnings=warnings,
         unsent=unsent,
     )
-
-
-def _find_givers(deps: ServerDeps, spec: Deployment, before: Origins | None, asked: Origins | None) -> Givers:
-    if asked is None:
-        return Givers()
-    record = deps.admission.find_record(spec.key)
-    running = {name for service in record.spec.services.values() for name in service.secrets} if record else set()
-    former = (before or Origins()).given_secrets
-    return Givers(taken_back=former - asked.given_secrets, given=asked.given_secrets, defaults=running - former)
 
 
 async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple[str, ...]]:

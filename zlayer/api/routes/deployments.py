@@ -355,7 +355,7 @@ async def _admit(
     try:
         return await admit(submission=checked.submission)
     except StaleSecretError:
-        _, staged = await deps.secrets.stage(checked.spec, data.secrets, deps.data.passwords.check, checked.givers)
+        _, staged = await deps.secrets.stage(checked.spec, data.secrets, deps.data.passwords.check, checked.taken_back)
         return await admit(submission=msgspec.structs.replace(checked.submission, secrets=staged))
 
 

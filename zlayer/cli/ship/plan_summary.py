@@ -25,7 +25,7 @@ def describe_changes(
         names = ", ".join(kept_paths.values())
         yield f"kept      the server's files in {paths} that git ignores: {names}. {_DROP}"
     if names := ", ".join(name_secrets(plan, source, "superseded")):
-        yield f"kept      the server's {names}: your value was replaced. To return to it, type `zlayer env set`"
+        yield f"kept      the server's {names}: `zlayer env set`, `secret set` or `rotate` has replaced your value"
     changes: dict[str, dict[str, None]] = {kind: {} for kind in _KINDS}
     added = tuple(f"{change.field}." for change in plan.fields if change.field.count(".") == 1)
     for change in plan.fields:

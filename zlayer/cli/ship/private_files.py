@@ -28,9 +28,8 @@ _OTHER_DATA = (
     rb"\A(\x37\x7f\x06[\x82\x83]|\xd9\xd5\x05\xf9\x20\xa1\x63\xd7|PGDMP|REDIS\d{4}"
     rb"|(.*\n){0,3}-- (PostgreSQL database (cluster )?dump|(MySQL|MariaDB) dump|phpMyAdmin SQL Dump))"
 )
-_NO_PAGE = (
-    r"(?!(.*\.)?(html?|mdx?|[cm]?[jt]sx?|css|map|json|svg|png|jpe?g|webp|wasm)(\.(gz|br))?$)"  # the rest of a name
-)
+_PUBLIC_ENDS = r"html?|mdx?|[cm]?[jt]sx?|css|map|json|example|sample|svg|png|jpe?g|webp|wasm"
+_NO_PAGE = rf"(?!(.*\.)?({_PUBLIC_ENDS})(\.(gz|br))?$)"  # for the rest of a name
 _TAR = re.compile(r"\.(tgz|tar(\.(gz|bz2|xz))?)$")
 _MAX_UNPACKED_BYTES = 64 << 20  # of a tar archive, which has no index
 # zipfile raises RuntimeError for a password and an unknown method
@@ -45,6 +44,8 @@ _KINDS = (
     (KEY, r"\.(json|ya?ml|toml)$", KEY_FIELD),
     (KEY, r"\.(p12|pfx|jks|keystore)$", rb"\A(\x30[\x80-\x83]|\xfe\xed\xfe\xed)"),
     (KEY, r"(^|[./])htpasswd([.~]|$)" + _NO_PAGE, rb"\w:\S"),
+    (KEY, r"\.tfstate(\.backup)?$|(^|/)(sftp-config\.json|secrets?\.(ya?ml|toml))$", rb"[:=]"),
+    (KEY, r"(^|/)(credentials|config)$", rb"aws_secret_access_key"),
     (DATABASE, "", SQLITE_CONTENT),
     (DATABASE, r"^" + _NO_PAGE, _OTHER_DATA),
     (DATABASE, r"\.sql([.~]|$)" + _NO_PAGE, rb"(?mi)^(INSERT INTO |COPY .* FROM stdin)"),

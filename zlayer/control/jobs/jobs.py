@@ -217,6 +217,8 @@ class JobController:
             gate = self._gates.gate_for(run.deployment, ordered, run.created_at)
             if gate.is_open and run.trigger == "deploy":
                 gate = self._gates.gate_for_release(record, job.revisions, job.name)
+            elif gate.is_open and spec.rtype == "cron":
+                gate = self._gates.gate_for_cron(record, job.revisions, job.name)
         if is_waiting and run.trigger == "deploy" and record.restores is not None and run.revision < record.revision:
             why_unwanted = why_unwanted or f"revision {run.revision} was taken back"
         if job.spec is None:

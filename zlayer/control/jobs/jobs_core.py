@@ -78,13 +78,15 @@ def new_run(
 def with_result(job: JobRecord, run: RunRecord, runs: Sequence[RunRecord] = ()) -> JobRecord:
     """Return the job's record after the end of `run`. `runs`: all runs of the job.
 
-    A failure counts only for the newest run that a deploy started. The success of any run clears a failure, and
+    Of the runs that deploys started, only the newest counts. The success of any other run clears a failure, and
     one with the job's own command makes up for missed runs.
     """
     if run.state == "succeeded" and run.command is None:
         job = msgspec.structs.replace(job, missed_at=0.0)
     has_successor = any(other.run > run.run and other.trigger == "deploy" for other in runs)
-    if job.outcome == "succeeded" or (run.state != "succeeded" and (run.trigger != "deploy" or has_successor)):
+    if run.trigger == "deploy" and has_successor:  # the later deploy has its own migration
+        return job
+    if job.outcome == "succeeded" or (run.state != "succeeded" and run.trigger != "deploy"):
         return job
     return msgspec.structs.replace(job, outcome=_OUTCOMES.get(run.state, job.outcome))
 

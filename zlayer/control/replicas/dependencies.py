@@ -68,6 +68,8 @@ class DependencyGates:
         good, views = last_good(record, revisions), self._views_by_service(key)
         with_image_volumes = {name for name in views for view in views[name] if view.status and view.status.keeps_data}
         changed = find_changed_with_data(services, good.spec.services if good else {}, with_image_volumes)
+        held = {service.name for stops in list_stops(record, revisions).values() for service in stops}
+        changed = [name for name in changed if name not in held]  # these start after the job, and not before it
         scales = {name: self._cache.find(self._tables.scale, key, name).value for name in changed}
         return with_order(job, plan_order(services, [name for name, scale in scales.items() if scale and scale.wanted]))
 
@@ -77,6 +79,14 @@ class DependencyGates:
             return OPEN
         stats = read_reports(self._cache, self._tables)
         return gate_of_stops(services, self._views_by_service(record.spec.key), stats, self._clock.now())
+
+    def gate_for_cron(self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], cron: str) -> Gate:
+        """Return whether a run of this cron may start, or waits for the migration of its SQLite database."""
+        for job, services in list_stops(record, revisions).items():
+            progress = progress_of_jobs(self._cache, self._tables, record).get(job)
+            if progress is not None and progress.has_open_run and any(one.name == cron for one in services):
+                return Gate(state="waiting", why=f"waits until {job} has completed")
+        return OPEN
 
     def gate_for_attempt(self, allocation: Allocation, service: Service) -> Gate:
         """Return whether the next attempt of a replica may start. If another replica of the service is ready, the

@@ -13,28 +13,22 @@ from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.node import NodeStats
 from zlayer.model.records import DeploymentRecord, RevisionRecord
-from zlayer.model.workload import fingerprint
 
 
 def list_stops(record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]) -> dict[str, list[Service]]:
-    """Return, by job, the services that stop while it runs: those that write to its volumes, unless it needs them.
-
-    None stops unless the deploy changes one of them.
-    """
+    """Return, by job, the services and crons that must not run beside it: those that write to its volumes, unless it
+    needs them."""
     good = last_good(record, revisions)
     pending = (one for number, one in revisions.items() if good is None or number > good.revision)
     jobs = {job for revision in pending for job in revision.sqlite_releases} & record.spec.services.keys()
     if not jobs or record.restores is not None or record.deleting:
         return {}
     services = record.spec.services
-    before = {name: fingerprint(one) for name, one in good.spec.services.items()} if good is not None else {}
     stops = {}
     for job in jobs:
         needed, places = find_earlier(job, services, {}), writable_places(services[job])
-        writers = [one for one in services.values() if one.rtype == "service" and writable_places(one) & places]
-        writers = [one for one in writers if one.name not in needed]
-        if any(before.get(one.name) != fingerprint(one) for one in writers):
-            stops[job] = writers
+        writers = [one for one in services.values() if one.rtype != "job" and writable_places(one) & places]
+        stops[job] = [one for one in writers if one.name not in needed]
     return stops
 
 

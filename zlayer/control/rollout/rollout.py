@@ -20,7 +20,7 @@ from zlayer.control.admission.admission import Admission
 from zlayer.control.admission.revived_core import advise_undo
 from zlayer.control.nodes.node_reports import Liveness, read_reports
 from zlayer.control.replicas.dependencies import progress_of_jobs
-from zlayer.control.replicas.dependencies_core import Dependencies, Gate, dependencies_of, gate_of_passwords
+from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
 from zlayer.control.replicas.deploy_order_core import Order, plan_order
 from zlayer.control.rollout.canary_core import apply_canary, canary_decision
 from zlayer.control.rollout.deployment_core import find_recovered, last_good, newly_good, upkeep, wants_canary
@@ -40,12 +40,13 @@ from zlayer.control.rollout.rollout_core import (
 )
 from zlayer.control.rollout.service_core import ServiceState
 from zlayer.control.rollout.service_inputs import (
+    find_release,
     gate_of_service,
     list_active_services,
-    list_held_services,
     read_startups,
     rollout_event,
     state_of_service,
+    with_release,
 )
 from zlayer.control.rollout.stand_in_core import add_stand_ins
 from zlayer.control.rollout.startup_core import Startup, others_of
@@ -204,7 +205,7 @@ class RolloutController:
     ) -> float | None:
         """Decide the service's next step, and add its transaction to `writes`. Return when to check again."""
         now, key, records = self._clock.now(), (snapshot.key, name), snapshot.records_of(name)
-        release = list_held_services(snapshot, dependencies).get(name, "")
+        release = find_release(snapshot, name)
         steady = None if release else self._steady_services.get(key)
         if steady is not None and steady[0] == records and (steady[1] is None or now < steady[1]):
             return steady[1]
@@ -214,10 +215,9 @@ class RolloutController:
         if gate.is_open and state.spec is not None:
             passwords = gate_of_passwords(snapshot.record.value, state.spec)
             gate = gate if passwords.is_open else passwords
-        if release and gate.is_open:
-            gate = Gate(state="waiting", why=f"waits until {release} has completed")
-        stops = bool(release) and gate.state == "waiting"
-        state = msgspec.structs.replace(state, gate=gate, stops_for_release=stops, others=others_of(name, startups))
+        state = msgspec.structs.replace(state, gate=gate, others=others_of(name, startups))
+        if release:
+            state = with_release(state, release, dependencies)
         wants_canary_now = wants_canary(name, snapshot.record.value, snapshot.specs)
         next_step = apply_canary(
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now
@@ -233,7 +233,7 @@ class RolloutController:
             next_step = msgspec.structs.replace(next_step, rollout=failed)
         if next_step.actions or next_step.rollout is not None:
             writes.append(partial(self._write_step, snapshot, state, next_step))
-        elif is_steady(state, next_step):
+        elif not release and is_steady(state, next_step):
             self._steady_services[key] = records, next_step.wake_at
         return next_step.wake_at
 

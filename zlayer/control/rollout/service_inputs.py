@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+import msgspec
+
 from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, evaluate_gate
 from zlayer.control.replicas.deploy_order_core import Order, with_order
 from zlayer.control.replicas.readiness_core import is_gone
@@ -157,11 +159,22 @@ def gate_of_service(
     return images if gate.is_open and not images.is_open else gate
 
 
-def list_held_services(snapshot: DeploymentSnapshot, dependencies: Dependencies) -> dict[str, str]:
-    """Return each service that must not run now, with the `release` that migrates its SQLite database."""
+def find_release(snapshot: DeploymentSnapshot, name: str) -> str:
+    """Return the `release` of the pending deploy that migrates the service's SQLite database; empty: none."""
     stops = list_stops(snapshot.record.value, snapshot.specs).items()
-    running = {job for job, progress in dependencies.jobs.items() if progress.has_open_run}
-    return {service.name: job for job, services in stops if job in running for service in services}
+    users = ((job, service) for job, services in stops for service in services if service.rtype == "service")
+    return next((job for job, service in users if service.name == name), "")
+
+
+def with_release(state: ServiceState, release: str, dependencies: Dependencies) -> ServiceState:
+    """Return the state of a service that must not run beside this job. If it is unchanged, it also starts again after
+    the job has failed."""
+    progress, gate = dependencies.jobs.get(release), state.gate
+    if progress is not None and progress.has_open_run and gate.state != "failed":
+        gate = Gate(state="waiting", why=f"waits until {release} has completed") if gate.is_open else gate
+        return msgspec.structs.replace(state, gate=gate, stops_for_release=True)
+    is_unchanged = state.last_good is not None and state.last_good.workload == state.workload
+    return msgspec.structs.replace(state, gate=OPEN) if gate.state == "failed" and is_unchanged else state
 
 
 def rollout_event(state: ServiceState, rollout: RolloutRecord, now: float) -> Decision | None:

@@ -7,15 +7,15 @@ writes: so no running service loses access to its secrets.
 import re
 import secrets
 import string
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control.changes import MAX_TRIES, conflict_error
 from zlayer.control.secrets.secrets_core import (
-    Givers,
     as_deployed,
+    is_superseded,
     login_secrets,
     may_start,
     newest_referenced,
@@ -124,11 +124,11 @@ class Secrets:
         spec: Deployment,
         values: Mapping[str, str],
         check: Callable[[str, bytes], Awaitable[None]],
-        givers: Givers = Givers(),
+        taken_back: Collection[str] = (),
     ) -> tuple[dict[str, SecretChange], Sequence[StagedSecret]]:
         """Compare the values of a deploy with the stored ones. Return the differences, and what `spec` has to store.
 
-        Changes nothing. Raises as `put` does.
+        `taken_back`: the secrets that return to their default. Changes nothing. Raises as `put` does.
         """
         changes, staged = dict[str, SecretChange](), []
         used, now = {name for service in spec.services.values() for name in service.secret_places}, self._clock.now()
@@ -147,7 +147,7 @@ class Secrets:
                 equal = [version for version in kept if kept[version] == value]
                 if before.version in equal:
                     continue
-                if equal and givers.keeps(before, max(equal)):
+                if equal and is_superseded(before, max(equal), taken_back):
                     changes[name] = "superseded"
                     continue
                 if before.version in kept:
@@ -185,7 +185,7 @@ class Secrets:
         return StagedSecret(before, after, writes) if after != before else None
 
     async def compare(
-        self, spec: Deployment, hashes: Mapping[str, str], givers: Givers = Givers()
+        self, spec: Deployment, hashes: Mapping[str, str], taken_back: Collection[str] = ()
     ) -> dict[str, SecretChange]:
         """Return the differences as `stage` does, for `DeployRequest.secret_hashes`."""
         changes: dict[str, SecretChange] = {}
@@ -195,7 +195,7 @@ class Secrets:
             kept = await self.read_values(name) if record is not None and record.may_use == (spec.grantee,) else {}
             equal = [version for version in kept if short_hash(name, kept[version].decode(errors="replace")) == asked]
             if record is None or record.version not in equal:
-                is_kept = record and equal and givers.keeps(record, max(equal))
+                is_kept = record and equal and is_superseded(record, max(equal), taken_back)
                 changes[name] = "superseded" if is_kept else "changed"
         return changes
 

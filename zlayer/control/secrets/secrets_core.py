@@ -5,7 +5,6 @@ the service like any other. rollback_values_core.py decides which values a rollb
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -232,17 +231,3 @@ def is_superseded(secret: SecretRecord, version: int, taken_back: Collection[str
     if secret.name in taken_back and not secret.is_rotated:
         return False
     return version < secret.version and not {version + 1, secret.version} <= set(secret.deployed)
-
-
-class Givers(NamedTuple):
-    """The secrets whose values come from senders' variables, by what a deploy does with them."""
-
-    taken_back: Collection[str] = ()  # they return to the default of the project's files
-    given: Collection[str] = ()
-    defaults: Collection[str] = ()  # they have such a default now, which the last given value may replace again
-
-    def keeps(self, secret: SecretRecord, version: int) -> bool:
-        """Return whether the secret keeps its value, although the deploy has that of this version."""
-        newest = secret.version - 1 if secret.name in self.defaults else secret.version
-        is_outdated = secret.name in self.given and version < newest
-        return is_outdated or is_superseded(secret, version, self.taken_back)

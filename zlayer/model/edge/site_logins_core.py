@@ -19,12 +19,15 @@ REDIRECTS = "_redirects"
 HEADERS = "_headers"
 HTACCESS = ".htaccess"
 NETLIFY = "netlify.toml"
+AZURE = "staticwebapp.config.json"
 _PATH_LINE = re.compile(r"(?:https?://[^/\s]*|(?=/))(\S*)")
 _BASIC_AUTH = re.compile(r"(?im)^\s*basic-auth\s*:")
 _ROLE = re.compile(r"(?i)\srole=")
 _WILDCARD = re.compile(r"(\*|(?<=/):\w+)")
 _RESTRICTION = re.compile(r"(?i)require\s+(?!all\s+granted|method|not\b)|deny\s+from\s+all")
 _FORBIDDEN = re.compile(r'(?i)rewriterule\s+"?([^\s"!]+)"?\s+\S+\s+\[(.*,)?\s*(f|forbidden|r=40[134])\s*[,\]]')
+_ON_PATH = re.compile(r'(?i)rewritecond\s+%\{REQUEST_URI\}\s+"?([^\s"!]+)"?(\s+\[NC\])?')
+_FOR_STRANGERS = re.compile(r'(?i)rewritecond\s+%\{REMOTE_(ADDR|USER)\}\s+"?!')
 _HIDDEN = re.compile(r'(?i)redirectmatch\s+40[134]\s+"?([^\s"]+)')
 _SECTION = re.compile(r"""(?i)<(/?)(files|filesmatch|limit|limitexcept|if|elseif|else)\b\s*(~?)\s*["']?(.*?)["']?>""")
 _OTHER_NAME = re.compile(r"(/index)?\.html?$")
@@ -50,9 +53,18 @@ class _NetlifyFile(msgspec.Struct):
     redirects: list[_NetlifyRule] = []
 
 
+class _AzureRoute(msgspec.Struct, rename="camel"):
+    route: str = ""
+    allowed_roles: list[str] = []
+
+
+class _AzureFile(msgspec.Struct):
+    routes: list[_AzureRoute] = []
+
+
 def is_rules_file(name: str) -> bool:
     """Return whether a file of a site may have such rules."""
-    return name in (REDIRECTS, HEADERS) or name.rpartition("/")[2] == HTACCESS
+    return name in (REDIRECTS, HEADERS, AZURE) or name.rpartition("/")[2] == HTACCESS
 
 
 def has_password(headers: str) -> bool:
@@ -72,6 +84,8 @@ def find_exposed(
 
 
 def _read_logins(name: str, text: str) -> Iterator[Login]:
+    if name == AZURE:
+        return _read_azure(text)
     if name == NETLIFY:
         return _read_netlify(text)
     stripped = (line.strip() for line in text.removeprefix("\ufeff").split("\n"))
@@ -127,18 +141,39 @@ def _match_path(path: str) -> Callable[[str], bool]:
 
 def _read_htaccess(folder: str, lines: Iterable[tuple[str, str]]) -> Iterator[Login]:
     sections: list[str | None] = []  # the pattern of the file names in each open section; None: it does not count
-    has_condition = False  # the next RewriteRule holds only for some requests
+    conditions: list[str] = []  # of the next RewriteRule
     for place, line in lines:
-        if (found := _FORBIDDEN.match(line)) and not has_condition:
-            yield Login(place, _match_expression(folder, found[1]))
+        if found := _FORBIDDEN.match(line):
+            yield from _read_rewrite(place, folder, found[1], conditions)
         elif found := _HIDDEN.match(line):
             yield Login(place, _match_expression(folder, found[1], is_whole_path=True))
         if line.lower().startswith(("rewritecond", "rewriterule")):
-            has_condition = line.lower().startswith("rewritecond")
+            conditions = [*conditions, line] if line.lower().startswith("rewritecond") else []
         elif section := _SECTION.match(line):
             sections = sections[:-1] if section[1] else [*sections, _read_section(section)]
         elif _RESTRICTION.match(line) and None not in sections:
             yield Login(place, _match_folder(folder, [pattern for pattern in sections if pattern]))
+
+
+def _read_rewrite(place: str, folder: str, expression: str, conditions: Sequence[str]) -> Iterator[Login]:
+    """Yield a forbidding rule, unless it holds only for some visitors, such as robots."""
+    tests = [_match_expression(folder, expression)]
+    for condition in conditions:
+        if found := _ON_PATH.fullmatch(condition):
+            tests.append(_match_expression(folder, found[1], is_whole_path=True))
+        elif not _FOR_STRANGERS.match(condition):
+            return
+    yield Login(place, lambda name: all(test(name) for test in tests))
+
+
+def _read_azure(text: str) -> Iterator[Login]:
+    try:
+        routes = msgspec.json.decode(text.encode(errors="replace"), type=_AzureFile).routes
+    except msgspec.MsgspecError:  # any page may be meant
+        routes = [_AzureRoute("/*", ["any"])] if "allowedRoles" in text else []
+    for one in routes:
+        if one.allowed_roles and "anonymous" not in one.allowed_roles:
+            yield Login(f"the rule for {one.route} in {AZURE}", _match_path(one.route))
 
 
 def _read_section(section: re.Match[str]) -> str | None:
