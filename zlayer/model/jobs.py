@@ -51,6 +51,7 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True):
     code: int | None = None  # exit code; None: there is none
     message: str = ""  # why the run ended this way, for users
     command: RunCommand | None = None  # replaces the service's command; a service without runs has only such ones
+    stops_users: bool = False  # an operator's run of a `release` whose volumes had SQLite: their services stop first
 
     @property
     def name(self) -> str:

@@ -67,6 +67,30 @@ def test_the_service_stops_for_the_migration_of_its_sqlite_and_returns_after_a_f
     shared.wait(lambda: [one["is_ready"] for one in shared.replicas("tables/worker")] == [True], "the worker")
 
 
+def test_neither_an_undo_nor_an_operators_run_lets_the_app_run_beside_a_migration(shared: Instance) -> None:
+    def deploy(release: str, *options: str) -> None:
+        shared.zlayer("deploy", str(shared.spec_file(shop(1, release).replace("tables", "undone"))), *options)
+
+    def is_held() -> bool:
+        """The rollout has acted on the undo, which is revision 3, and the worker still waits."""
+        has_acted = any(one["revision"] == 3 for one in shared.json("events", "undone") if one["kind"] == "rolling")
+        return has_acted and "until web-release" in shared.zlayer("status", "undone", check=False).stdout
+
+    data = shared.data / "volumes/undone/data"
+    deploy(migrate("create table if not exists orders (n)", is_first=True))
+    shared.zlayer("job", "run", "undone/web-release", "--wait")  # it gets no lock while the app runs
+
+    wait = "import os, time; open('/data/begun', 'w')\nwhile not os.path.exists('/data/end'): time.sleep(0.1)"
+    deploy(wait, "--detach")
+    shared.wait((data / "begun").exists, "the migration")
+    shared.zlayer("rollout", "undo", "undone", "--no-wait")
+    shared.wait(is_held, "the end of the undo's first step")
+    assert not (data / "working").exists()
+    (data / "end").touch()
+    shared.wait(lambda: (data / "working").exists() and shared.try_get("/") == 200, "the app")
+    shared.zlayer("rollout", "status", "undone")
+
+
 def test_a_service_without_sqlite_serves_during_its_release(shared: Instance) -> None:
     shared.deploy(shop(1, "pass").replace("tables", "uploads"))
     is_running = f"try: {LOCK}\nexcept BlockingIOError: exit(0)\nexit(1)"

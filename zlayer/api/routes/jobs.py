@@ -60,7 +60,10 @@ class JobRoutes(Controller):
         """
         wait_s = _parse_wait(wait, limits)
         data = data or TriggerRequest()
-        run = await deps.jobs.trigger(name, data.request, data.command)
+        release = deps.jobs.find_release(name) if data.command is None else None
+        sqlite = deps.data.sqlite
+        has_sqlite = release is not None and sqlite is not None and await sqlite.may_have_database(*release)
+        run = await deps.jobs.trigger(name, data.request, data.command, stops_users=has_sqlite)
         log_write(request, "run", run.deployment, service=run.service, run=run.run)
         return await _wait_for_run(run, wait_s, deps, request)
 

@@ -17,11 +17,12 @@ from zlayer.control.jobs.jobs import run_operations
 from zlayer.control.jobs.jobs_core import check_other_runs, new_run
 from zlayer.control.nodes.node_reports import read_reports
 from zlayer.control.replicas.dependencies import DependencyGates
+from zlayer.control.replicas.deploy_order_core import find_releases
 from zlayer.control.replicas.readiness_core import why_not_ready
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.allocation import AllocationView, RunCommand
 from zlayer.model.cron_times import next_time
-from zlayer.model.deployment import PRODUCTION, Service
+from zlayer.model.deployment import PRODUCTION, Deployment, Service
 from zlayer.model.job_api import CronDetails, JobDetails, RunDetails
 from zlayer.model.jobs import JobRecord, RunRecord, has_runs
 from zlayer.model.records import Decision, DeploymentRecord
@@ -128,19 +129,29 @@ class JobRequests:
 
     # -- writing -------------------------------------------------------------------------------------------------------
 
-    async def trigger(self, name: str, request: str = "", command: RunCommand | None = None) -> RunDetails:
+    def find_release(self, name: str) -> tuple[Deployment, Service] | None:
+        """Return the job with its deployment, if it is a `release`. Raises NotFoundError, InvalidError."""
+        record, job = self._find_job(name)
+        spec = record.value.spec
+        return (spec, job) if any(one.service == job.name for one in find_releases(spec.services)) else None
+
+    async def trigger(
+        self, name: str, request: str = "", command: RunCommand | None = None, *, stops_users: bool = False
+    ) -> RunDetails:
         """Start a run now. Repeated calls with the same `request` return the same run. `command` replaces the service's
-        for this run.
+        for this run. `stops_users`: see `RunRecord`.
 
         Raises InvalidError (a service has replicas, not runs), ConflictError (the deployment is being deleted, or too
         many runs).
         """
         if len(request) > _MAX_REQUEST_CHARS:
             raise InvalidError(f"the name of the request has more than {_MAX_REQUEST_CHARS} characters")
-        return await self._changes.change(name, lambda stored: self._decide_trigger(stored, name, request, command))
+        return await self._changes.change(
+            name, lambda stored: self._decide_trigger(stored, name, request, command, stops_users=stops_users)
+        )
 
     def _decide_trigger(
-        self, stored: StoredState, name: str, request: str, command: RunCommand | None
+        self, stored: StoredState, name: str, request: str, command: RunCommand | None, *, stops_users: bool
     ) -> Change[RunDetails]:
         tables, now = stored.tables, stored.now
         record, service = self._find_job(name, has_command=command is not None)
@@ -180,6 +191,7 @@ class JobRequests:
             command = msgspec.structs.replace(command, is_streamed=False)  # a session reads one container
         identity = (deployment.spec.name, service.name, deployment.revision)
         updated, run = new_run(job.value or JobRecord(), *identity, "operator", now, request=request, command=command)
+        run = msgspec.structs.replace(run, stops_users=stops_users)
         guards, writes = run_operations(tables, run, "started by an operator", now)
         return Change(
             answer=self._describe_run(run, (), service, {}),

@@ -32,12 +32,12 @@ class JobProgress(msgspec.Struct, frozen=True, kw_only=True):
     # Start of the newest run; None: the run is waiting, or the deploy has not been processed
     begun_at: float | None = None
     why: str = ""  # why it failed
-    has_open_run: bool = False  # a deploy has started a run, which waits or runs
+    has_open_run: bool = False  # a run of a deploy, or one with `stops_users`, waits or runs
 
 
 def progress_of(revision: int, job: JobRecord | None, runs: Sequence[RunRecord]) -> JobProgress:
     """Return the progress of a job at `revision` of its deployment. `runs`: by number."""
-    has_open_run = any(run.trigger == "deploy" and not run.is_over for run in runs)
+    has_open_run = any((run.trigger == "deploy" or run.stops_users) and not run.is_over for run in runs)
     if job is None or job.is_due or job.revision < revision:  # the controller decides in a moment whether a run starts
         return JobProgress(has_open_run=has_open_run)
     last = runs[-1] if runs else None

@@ -215,7 +215,7 @@ class JobController:
             is_automatic = run.trigger in ("deploy", "schedule")
             ordered = self._gates.in_deploy_order(record, job.revisions, spec) if is_automatic else spec
             gate = self._gates.gate_for(run.deployment, ordered, run.created_at)
-            if gate.is_open and run.trigger == "deploy":
+            if gate.is_open and (run.trigger == "deploy" or run.stops_users):
                 gate = self._gates.gate_for_release(record, job.revisions, job.name)
             elif gate.is_open and spec.rtype == "cron":
                 gate = self._gates.gate_for_cron(record, job.revisions, job.name)

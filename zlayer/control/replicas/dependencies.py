@@ -22,7 +22,7 @@ from zlayer.control.replicas.deploy_order_core import (
     with_order,
 )
 from zlayer.control.replicas.readiness_core import is_ready
-from zlayer.control.replicas.release_stops_core import gate_of_stops, list_stops
+from zlayer.control.replicas.release_stops_core import gate_of_stops, list_stopping, list_stops
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.deployment import Dependency, Service
@@ -68,21 +68,21 @@ class DependencyGates:
         good, views = last_good(record, revisions), self._views_by_service(key)
         with_image_volumes = {name for name in views for view in views[name] if view.status and view.status.keeps_data}
         changed = find_changed_with_data(services, good.spec.services if good else {}, with_image_volumes)
-        held = {service.name for stops in list_stops(record, revisions).values() for service in stops}
+        held = {service.name for stops in self._list_stops(record, revisions).values() for service in stops}
         changed = [name for name in changed if name not in held]  # these start after the job, and not before it
         scales = {name: self._cache.find(self._tables.scale, key, name).value for name in changed}
         return with_order(job, plan_order(services, [name for name, scale in scales.items() if scale and scale.wanted]))
 
     def gate_for_release(self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], job: str) -> Gate:
-        """Return whether the services have stopped that must not run beside a deploy's run of this job."""
-        if not (services := list_stops(record, revisions).get(job)):
+        """Return whether the services have stopped that must not run beside this job."""
+        if not (services := self._list_stops(record, revisions).get(job)):
             return OPEN
         stats = read_reports(self._cache, self._tables)
         return gate_of_stops(services, self._views_by_service(record.spec.key), stats, self._clock.now())
 
     def gate_for_cron(self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], cron: str) -> Gate:
         """Return whether a run of this cron may start, or waits for the migration of its SQLite database."""
-        for job, services in list_stops(record, revisions).items():
+        for job, services in self._list_stops(record, revisions).items():
             progress = progress_of_jobs(self._cache, self._tables, record).get(job)
             if progress is not None and progress.has_open_run and any(one.name == cron for one in services):
                 return Gate(state="waiting", why=f"waits until {job} has completed")
@@ -98,6 +98,12 @@ class DependencyGates:
         if any(is_ready(view, stats) for view in others if view.allocation.id != allocation.id):
             return OPEN
         return self.gate_for(allocation.deployment, service, self._clock.now())
+
+    def _list_stops(
+        self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord]
+    ) -> dict[str, list[Service]]:
+        runs = (stored.value for stored in self._cache.snapshot(self._tables.runs).values())
+        return list_stops(record, revisions, list_stopping(runs, record.spec.key))
 
     def _dependencies_in(self, deployment: str, depends: Sequence[Dependency]) -> Dependencies | None:
         tables, cache, key = self._tables, self._cache, deployment.lower()

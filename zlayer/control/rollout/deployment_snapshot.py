@@ -7,6 +7,7 @@ from functools import partial
 import msgspec
 
 from zlayer.control.nodes.node_reports import NodeReports
+from zlayer.control.replicas.release_stops_core import list_stopping
 from zlayer.model.allocation import AllocationView
 from zlayer.model.ids import NodeId
 from zlayer.model.node import list_standby_nodes
@@ -31,6 +32,7 @@ class DeploymentSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     unrecorded_volumes: Mapping[VolumeKey, NodeId]
     switching: frozenset[str] = frozenset()  # databases that leave a drained node only by a switchover
     broken: frozenset[NodeId] = frozenset()  # nodes that replicas without data have to leave, because of their disks
+    stopping_jobs: frozenset[str] = frozenset()  # see `list_stopping`
     stats: NodeReports = NodeReports()
     base: int = 0  # the cache's revision, which new allocation ids contain
 
@@ -76,6 +78,7 @@ def snapshot_deployments(cache: WatchCache, tables: Tables) -> Mapping[str, Depl
         tables.nodes,
         tables.outages,
         tables.volumes,
+        tables.runs,
     )
     return cache.memoize("deployment snapshots", tables_read, partial(_build_snapshots, cache, tables))
 
@@ -101,6 +104,7 @@ def _build_snapshots(
     volumes = cache.snapshot(tables.volumes)
     drained = frozenset(node.value.id for node in cache.snapshot(tables.nodes).values() if node.value.is_drained)
     broken = frozenset(node.value.id for node in cache.snapshot(tables.nodes).values() if node.value.broken_disk)
+    stopping = [run.value for run in cache.snapshot(tables.runs).values() if run.value.stops_users]
     snapshots = {}
     for key, record in sorted(cache.snapshot(tables.deployments).items()):
         name = key[0]
@@ -115,6 +119,7 @@ def _build_snapshots(
             runs=runs.get(name, {}),
             drained=drained,
             broken=broken,
+            stopping_jobs=list_stopping(stopping, name),
             switching=frozenset(
                 service
                 for service, own in (replicas.items() if drained else ())

@@ -118,6 +118,7 @@ class RolloutController:
             tables.scale,
             tables.rollouts,
             tables.jobs,
+            tables.runs,
             tables.allocations,
             tables.status,
             tables.stats,

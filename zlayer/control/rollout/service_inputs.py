@@ -160,8 +160,8 @@ def gate_of_service(
 
 
 def find_release(snapshot: DeploymentSnapshot, name: str) -> str:
-    """Return the `release` of the pending deploy that migrates the service's SQLite database; empty: none."""
-    stops = list_stops(snapshot.record.value, snapshot.specs).items()
+    """Return the `release` that is about to migrate, or migrates, the service's SQLite database; empty: none."""
+    stops = list_stops(snapshot.record.value, snapshot.specs, snapshot.stopping_jobs).items()
     users = ((job, service) for job, services in stops for service in services if service.rtype == "service")
     return next((job for job, service in users if service.name == name), "")
 
@@ -170,9 +170,9 @@ def with_release(state: ServiceState, release: str, dependencies: Dependencies) 
     """Return the state of a service that must not run beside this job. If it is unchanged, it also starts again after
     the job has failed."""
     progress, gate = dependencies.jobs.get(release), state.gate
-    if progress is not None and progress.has_open_run and gate.state != "failed":
+    if progress is not None and progress.has_open_run:
         gate = Gate(state="waiting", why=f"waits until {release} has completed") if gate.is_open else gate
-        return msgspec.structs.replace(state, gate=gate, stops_for_release=True)
+        return msgspec.structs.replace(state, gate=gate, stops_for_release=gate.state == "waiting")
     is_unchanged = state.last_good is not None and state.last_good.workload == state.workload
     return msgspec.structs.replace(state, gate=OPEN) if gate.state == "failed" and is_unchanged else state
 
