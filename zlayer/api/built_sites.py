@@ -23,13 +23,14 @@ _RUN_SERVER = "to run its server, add a script `start` to package.json, or write
 _PUBLISH = "To publish all files as they are, build the site here, and name its folder: zlayer ship FOLDER"
 
 
-async def check_built_sites(deps: ServerDeps, spec: Deployment, read_file: Callable[[], Deployment]) -> None:
-    """Check the sites of written Dockerfiles. Raises InvalidError, as `check_output` does.
+async def check_built_sites(deps: ServerDeps, spec: Deployment, read_file: Callable[[], Deployment]) -> tuple[str, ...]:
+    """Return warnings about the sites of written Dockerfiles. Raises InvalidError, as `check_output` does.
 
     `read_file` parses the request again, and may block: `spec` no longer shows how its images were built.
     """
     before = deps.admission.find_record(spec.key)
     is_first_ship = before is None and not spec.branch and deps.admission.find_record(spec.base.lower()) is None
+    warnings: list[str] = []
     for name, service in spec.services.items():
         if service.static is None or service.static.path is None or service.volumes:
             continue
@@ -40,11 +41,20 @@ async def check_built_sites(deps: ServerDeps, spec: Deployment, read_file: Calla
             async with asyncio.timeout(UNPACK_S):
                 stored = await deps.data.parts.images.own.ensure(image.name, digest=image.digest)
                 files, read = await asyncio.to_thread(_open_site, stored.layers, service.static.path)
-                await asyncio.to_thread(check_output, files, read, service.endpoints, is_first_ship=is_first_ship)
+                warning = await asyncio.to_thread(
+                    check_output, files, read, service.endpoints, is_first_ship=is_first_ship
+                )
+            if warning:
+                warnings.append(f"services.{name}: {warning}")
+    return tuple(warnings)
 
 
-def check_output(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint], *, is_first_ship: bool) -> None:
-    """Raise InvalidError if a build's output has a server's code or a login without effect, or a first ship no page."""
+def check_output(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint], *, is_first_ship: bool) -> str:
+    """Return a warning, or nothing, for the files in a build's output folder.
+
+    Raises InvalidError for a server's code and a login without effect. A first ship also stops for a script that may be
+    a server's, and without a page.
+    """
     _check_logins(files, read, endpoints)
     if bundle := find_bundle(files):
         raise InvalidError(
@@ -52,8 +62,11 @@ def check_output(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint]
             why=f"visitors could download its code, such as {bundle}; nothing was deployed",
             fix=_RUN_SERVER,
         )
-    if script := find_server_script(files, read):
+    server = find_server_script(files, read, is_certain=True)
+    if script := server or find_server_script(files, read):
         evidence = f"{make_printable(script[0])}, which imports {script[1]}, and which no page loads"
+        if not (server or is_first_ship):
+            return f"visitors can download {evidence}. If that is the code of a server: {_RUN_SERVER}"
         raise InvalidError(
             "the build's output has the code of a server",
             why=f"visitors could download {evidence}; nothing was deployed",
@@ -65,6 +78,7 @@ def check_output(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint]
             why="nothing was deployed",
             fix=f"{_RUN_SERVER}. For a site, build it here, and name its folder: zlayer ship FOLDER",
         )
+    return ""
 
 
 def _check_logins(files: Sequence[str], read: Read, endpoints: Sequence[Endpoint]) -> None:

@@ -10,6 +10,10 @@ Read = Callable[[str], str]  # returns a file's text by its path in the site
 _SERVER_BUNDLE = re.compile(
     r"(server|ssr)/(server|index|main|entry)[\w.-]*\.[cm]?js|(server|_worker)\.[cm]?js|nitro\.json"
 )
+_SERVER_MODULE = re.compile(
+    r"node:.*|(fs|https?|net|child_process|express|fastify|koa|hono|h3|polka|elysia|pg|postgres|mysql2?|mongodb"
+    r"|mongoose|(io)?redis|better-sqlite3|dotenv|nodemailer)(/.*)?|@(nestjs|prisma|hapi|hono|fastify)/.*"
+)
 _PAGES = (".html", ".htm")
 _SCRIPTS = (".js", ".mjs")
 _STATIC_IMPORT = re.compile(
@@ -36,10 +40,11 @@ def has_page(files: Sequence[str]) -> bool:
     return any(path.endswith(_PAGES) for path in files)
 
 
-def find_server_script(files: Sequence[str], read: Read) -> tuple[str, str] | None:
+def find_server_script(files: Sequence[str], read: Read, *, is_certain: bool = False) -> tuple[str, str] | None:
     """Return a script that no page loads, and the package or `node:` module that it imports statically.
 
     No browser can run such a script. `import()` and `require()` are also in libraries that run in both places.
+    `is_certain`: only modules count that run on servers alone; a script with others may be a sample or a widget.
     """
     suspects = [path for path in files if path.endswith(_SCRIPTS) and _STATIC_IMPORT.search(read(path))]
     if not suspects:
@@ -53,6 +58,8 @@ def find_server_script(files: Sequence[str], read: Read) -> tuple[str, str] | No
         if path in loaded:
             continue
         for name in list_static_imports(read(path)):
+            if is_certain and not _SERVER_MODULE.fullmatch(name):
+                continue
             if not (_URL.match(name) or name in mapped or name.startswith(prefixes)):
                 return path, name
     return None

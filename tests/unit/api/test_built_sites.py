@@ -11,16 +11,16 @@ HONO = 'import { Hono } from "hono";'
 PAGE = {"index.html": '<script type="module" src="/assets/page.js"></script>', "assets/page.js": "fetch('/api')"}
 
 
-def check(files: dict[str, str], *, is_first_ship: bool = True) -> None:
+def check(files: dict[str, str], *, is_first_ship: bool = True) -> str:
     public = Endpoint(name="web", protocol="http", port=80, expose="public")
-    check_output([*files], files.__getitem__, [public], is_first_ship=is_first_ship)
+    return check_output([*files], files.__getitem__, [public], is_first_ship=is_first_ship)
 
 
 @pytest.mark.parametrize(
     "files", ["index.html assets/index.js server/index.html sw.js", "200.html", "en/index.html de/docs/index.html"]
 )
 def test_any_page_makes_a_site(files: str) -> None:
-    check(dict.fromkeys(files.split(), ""))
+    assert check(dict.fromkeys(files.split(), "")) == ""
 
 
 @pytest.mark.parametrize("bundle", ["server/server.js", "server/entry.mjs", "_worker.js"])
@@ -48,10 +48,17 @@ def test_a_login_without_effect_stops_each_ship(rule: dict[str, str]) -> None:
     assert "hunter2" not in str(refused.value)
 
 
+def test_a_script_that_may_be_a_widget_stops_only_a_first_ship() -> None:
+    files = PAGE | {"widget.js": 'import {render} from "preact";'}
+    with pytest.raises(InvalidError, match="imports preact"):
+        check(files)
+    assert "widget.js" in check(files, is_first_ship=False)
+
+
 def test_an_output_without_a_page_stops_only_a_first_ship() -> None:
     with pytest.raises(InvalidError, match="no HTML page"):
         check({"main.js": ""})
-    check({"main.js": ""}, is_first_ship=False)
+    assert check({"main.js": ""}, is_first_ship=False) == ""
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ async def check_deploy(
     if not is_plan:
         require_sent(unsent)
     if not is_plan and WRITTEN_DOCKERFILE in data.spec:
-        await check_built_sites(deps, spec, lambda: _parse_text(data, deps).require())
+        warnings += await check_built_sites(deps, spec, lambda: _parse_text(data, deps).require())
     spec, conflicts = await keep_conflicting_files(spec, deps)
     # The server adds the caller, so that no sender can agree for another one
     consents = {
