@@ -80,7 +80,7 @@ def test_a_script_has_the_same_effects_as_with_the_last_release(
     name: str, release: Path, postgres: str, tmp_path: Path
 ) -> None:
     script = (SCRIPTS / f"{name}.sh").read_text()
-    hub = tmp_path / "hub" if "\n# Needs Node.js\n" in script else None
+    hub = tmp_path / "hub" if "# Needs Node.js" in script.splitlines() else None
     if hub is not None:
         write_base(hub, "node:22-slim")
     with ThreadPoolExecutor() as pool:
