@@ -22,8 +22,8 @@ UNSEEN_S = 5.0  # a database that was not inspected for longer before its exit m
 class FirstStartFacts(msgspec.Struct, kw_only=True):
     """What one process has observed of a first start that has not listened yet."""
 
-    is_known_image: bool  # that of a database, with no other program that could write to it
-    runs_server: bool  # the command is the image's own, or that of the server
+    is_known_image: bool  # a database's image, which has no other program that could write to the data
+    runs_server: bool  # the service runs the image's default command, or starts the database server
     is_movable: bool  # the data is in a volume, and not in a host folder
     is_doubted: bool = False  # a client may have reached the server in another way than by its address
     inspected_at: float | None = None  # monotonic seconds; None: never
